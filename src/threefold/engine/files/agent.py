@@ -36,6 +36,7 @@ from threefold.kernel.report import Report, log_event
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
 from threefold.storage.files import object_keys
+from threefold.storage.files.set_stores import SetStores
 from threefold.storage.quorum.membership import StoreReplacedError
 
 _RECONNECT_S: Final = (0.1, 1.0)
@@ -217,8 +218,9 @@ class Agent:
             old.position, old.ahead_us, link.primary = new.position, new.ahead_us, old
             return
         await self._stop_keepers()
+        runs = {each.name: await each.stores.newest(object_keys.RUNS) for each in self._sets}
         self._primary = new
-        self._keeping = [asyncio.create_task(self._keep(each, new)) for each in self._sets]
+        self._keeping = [asyncio.create_task(self._keep(each, new, runs[each.name])) for each in self._sets]
 
     async def _check_keepers(self) -> None:
         """Raise the error with which the task of a set has ended, if one has, after stopping all keepers."""
@@ -232,18 +234,22 @@ class Agent:
         await cancel_and_wait(*keeping)
         self._runs.clear()
 
-    async def _keep(self, each: ProtectedSet, primary: Primary) -> None:
+    async def _keep(self, each: ProtectedSet, primary: Primary, found_run: int) -> None:
         """Keep one set protected: run a keeper for it, and start a new one after a pause whenever it fails.
 
-        A keeper starts only while the agent is connected. Raises Fenced, which needs a new connection, and
-        StoreReplacedError or UnknownMasterKey, which need new settings.
+        A keeper starts only while the agent is connected. ``found_run`` is the set's newest run at the connection.
+        Raises Fenced, which needs a new connection, and StoreReplacedError or UnknownMasterKey, which need new
+        settings.
         """
         condition, pause = self._conditions[each.name], _RESTART_S[0]
+        is_restart = False
         while True:
             await self._connected.wait()
             each = self._scanned_if_remote(each)
             keeper = self._keepers[each.name] = Keeper(each, primary, condition, self._confirm)
             try:
+                if is_restart:
+                    await _require_no_other_run(each.stores, found_run)
                 await keeper.run()
             except (Fenced, StoreReplacedError, UnknownMasterKey):
                 raise
@@ -251,6 +257,7 @@ class Agent:
                 condition.failure = FilesProblem(FilesProblemKind.FAILING, error.message, error.hint)
             finally:
                 del self._keepers[each.name]
+            is_restart = True
             pause = _RESTART_S[0] if keeper.confirmed else min(2 * pause, _RESTART_S[1])
             await self._clock.sleep(pause)
 
@@ -346,7 +353,7 @@ class Agent:
         This costs no request soon after the last beacon, and otherwise one read while the beacon is still that one.
         Raises ThreefoldError or TimeoutError if the answer is unknown.
         """
-        self._runs |= {name: keeper.run_number for name, keeper in self._keepers.items()}
+        self._runs |= {name: keeper.run_number for name, keeper in self._keepers.items() if keeper.run_number}
         dated, written_at = self._last_beacon
         if not any(self._runs.values()) or self._clock.monotonic() - written_at < _BEACON_TRUSTED_S:
             return False
@@ -372,6 +379,16 @@ class Agent:
                 )
             if (old.starting or old.pending_files) and not (new.starting or new.pending_files):
                 self._report("files stored", set=new.name, files=new.files, bytes=new.bytes, commits_can_wait=new.waits)
+
+
+async def _require_no_other_run(stores: SetStores, found_run: int) -> None:
+    """Raise Fenced if another agent has begun a run of the set since this one has connected.
+
+    That may be the agent of a site that has replaced this one. Only a new connection checks which one is production.
+    """
+    known = max(found_run, stores.claimed.get(object_keys.RUNS, 0))
+    if await stores.newest(object_keys.RUNS, known) > known:
+        raise Fenced(f"another process has taken over the journal of {stores.name}")
 
 
 def _without_figures(status: AgentStatus) -> object:

@@ -86,6 +86,7 @@ class SetStores:
         self.reader = Reader(stores, clock, note)
         self.opener = ChunkOpener(keyring)
         self.decisive = min(QUORUM, len(stores))
+        self.claimed: dict[str, int] = {}  # by kind: the last result of `claim`
         self._newest: dict[str, int] = {}
         self._third_copies: dict[asyncio.Task[Stored | KeyTaken], int] = {}  # with their bytes
 
@@ -282,6 +283,7 @@ class SetStores:
             await self._put_marker(kind, number)
         while not await self._put_marker(kind, number := number + 1):
             await self.clock.sleep(_PAUSES_S[0] * self.clock.random())
+        self.claimed[kind] = number
         return number
 
     async def close(self) -> None:
