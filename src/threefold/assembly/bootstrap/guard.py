@@ -22,6 +22,11 @@ def guard_files(settings: Settings) -> GuardFolder:
     return GuardFolder(guard_folder(settings), settings.system.name, settings.system.dsn)
 
 
+def is_known_not_production(settings: Settings) -> bool:
+    """Decide whether the primary was last judged a copy or replaced. The stores then lack its newer commits."""
+    return guard_files(settings).role() is not None
+
+
 def store_addresses(settings: Settings) -> tuple[str, ...]:
     """Return the value of `Knowledge.stores` for these settings."""
     return tuple(f"{each.endpoint or ''} {each.url}".strip() for each in settings.store)

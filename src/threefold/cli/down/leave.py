@@ -14,7 +14,7 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.bootstrap.guard import is_known_not_production
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
@@ -50,8 +50,7 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     removed = _remove_services(home, output)
     stopped = stop_servers() + ["guard"] * stop_guard(home.settings)
     lines += [f"Removed {plural(len(removed), 'unit')} of systemd."] if removed else []
-    is_production = guard_files(home.settings).role() is None
-    assurance = " No confirmed change is lost." if is_production else ""
+    assurance = "" if is_known_not_production(home.settings) else " No confirmed change is lost."
     lines += [f"Stopped: {', '.join(stopped)}.{assurance}"] if stopped else []
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}

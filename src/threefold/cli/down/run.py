@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -47,9 +48,20 @@ def down(given: DownOptions) -> None:
         facts, lines = _commits(home, output)
         output.result(
             {"folder": home, "stopped": stopped, **facts},
-            f"Stopped: {', '.join(stopped)}. No confirmed change is lost." if stopped else f"No server of {home} runs.",
+            f"Stopped: {', '.join(stopped)}.{_assurance(home)}" if stopped else f"No server of {home} runs.",
             *lines,
         )
+
+
+def _assurance(home: Path) -> str:
+    """Return the sentence that the stop has lost nothing, unless the primary is a copy or replaced."""
+    from threefold.assembly.bootstrap.guard import is_known_not_production  # noqa: PLC0415 - slow imports
+    from threefold.assembly.settings.sections import load  # noqa: PLC0415
+
+    with suppress(ThreefoldError):
+        if is_known_not_production(load(home / "threefold.toml")):
+            return ""
+    return " No confirmed change is lost."
 
 
 def _services_without_up(home: Path) -> list[str]:

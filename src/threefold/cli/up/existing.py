@@ -22,6 +22,7 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.bootstrap.files_rows import references_by_database
+from threefold.assembly.bootstrap.guard import is_known_not_production
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.status import view
@@ -86,7 +87,8 @@ def protect(home: Home, given: UpOptions, installer: Installer) -> None:
     if hand_over.is_complete(home.folder):
         return
     facts, lines = execute(database.after_stop(home, protection.primary), output) if protection.began else ({}, [])
-    output.result({"stopped": True, **facts}, "Threefold is stopped; no confirmed change is lost.", *lines)
+    assurance = "" if is_known_not_production(home.settings) else "; no confirmed change is lost"
+    output.result({"stopped": True, **facts}, f"Threefold is stopped{assurance}.", *lines)
 
 
 def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> None:

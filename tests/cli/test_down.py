@@ -1,0 +1,23 @@
+"""What `threefold down` says about the changes of the primary."""
+
+import pytest
+
+from tests.support.command_line import threefold
+from threefold.assembly.bootstrap.guard import guard_files
+from threefold.cli.down import run
+from threefold.cli.down.options import DownOptions
+from threefold.engine.production.standing import Role
+from threefold.setup.home import Home
+
+
+@pytest.mark.parametrize("role", [None, Role.COPY, Role.REPLACED])
+def test_only_production_is_told_that_no_change_is_lost(role, tmp_path, monkeypatch, capsys):
+    folder = tmp_path / "dr"
+    created = threefold("init", str(folder), THREEFOLD_PASSPHRASE="a passphrase of this test")
+    assert created.returncode == 0, created.stderr
+    guard_files(Home.at(folder).settings).keep_role(role, "primary", 0, "id")
+    monkeypatch.setattr(run, "_stop_servers", lambda *_: ["protect"])
+
+    run.down(DownOptions(folder=folder))
+    assurance = "" if role else " No confirmed change is lost."
+    assert capsys.readouterr().out.strip() == f"Stopped: protect.{assurance}"
