@@ -29,10 +29,11 @@ async def _choose_and_abort(here: Site, *, stores_answer: bool) -> None:
 
 
 @pytest.mark.parametrize("stores_answer", [True, False])
-async def test_an_aborted_take_over_is_withdrawn(stores_answer: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_aborted_take_over_is_withdrawn(stores_answer, monkeypatch, capsys) -> None:
     async with site() as here:
         for name, value in here.environment().items():
             monkeypatch.setenv(name, value)
         with pytest.raises(InterruptedError):
             await _choose_and_abort(here, stores_answer=stores_answer)
         assert await _choices(here) == []
+        assert ("is unknown" not in capsys.readouterr().err) == stores_answer

@@ -30,6 +30,10 @@ _QUESTION: Final = "Type 'take over' to make this database production, or press 
 _CONSEQUENCE: Final = (
     "If this database takes over, the other one stops confirming commits, and its newer changes are not brought here."
 )
+_UNKNOWN_OUTCOME: Final = (
+    "whether this database has taken over is unknown.\n"
+    "Repeat the command with --take-over when it and the stores answer."
+)
 
 
 class ProductionCheck:
@@ -59,6 +63,7 @@ class ProductionCheck:
         judgement = await self._judge()
         if judgement is None and error is not None:  # the stores are away; a later boot must not use the choice
             judgement = self._chosen_by
+            self._output.warn(_UNKNOWN_OUTCOME)
         if judgement is not None:
             with suppress(ThreefoldError):
                 await withdraw_choice(self._primary, judgement)
