@@ -30,15 +30,33 @@ _TIMEOUT_S: Final = 15.0
 
 def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Reason:
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
-    folder = quote(str(settings.folder))
-    if os.path.lexists(settings.folder / "up.lock"):
+    if _is_run_by_up(settings):
+        folder = quote(str(settings.folder))
         runs_only_with_up = settings.system.data_dir == Path("primary")
         detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
-        hint = advice(standing, take_over=f"threefold up {folder} --take-over", detach=detach)
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
-        hint = advice(standing, take_over="run once: threefold protect --take-over", detach=detach)
+    hint = advice(standing, take_over=_take_over_command(settings), detach=detach)
     return Reason(Protection.UNPROTECTED, explanation(standing, leader), hint)
+
+
+def open_fork_hint(settings: Settings) -> str:
+    """Say how a person decides an open fork in favour of the protected server."""
+    if _is_run_by_up(settings):
+        return f"if this is production, detach the other server, or run here: {_take_over_command(settings)}"
+    return f"if this is production, {_take_over_command(settings)}"
+
+
+def _take_over_command(settings: Settings) -> str:
+    """Return how this user makes the primary production."""
+    if _is_run_by_up(settings):
+        return f"threefold up {quote(str(settings.folder))} --take-over"
+    return "run once: threefold protect --take-over"
+
+
+def _is_run_by_up(settings: Settings) -> bool:
+    """Decide whether `threefold up` has ever run this folder, instead of a plain `threefold protect`."""
+    return os.path.lexists(settings.folder / "up.lock")
 
 
 async def judge_active_primary(parts: Components) -> Judgement | None:

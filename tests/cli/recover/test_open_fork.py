@@ -93,6 +93,15 @@ async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_dec
 
 
 @pytest.mark.extra
+async def test_a_take_over_by_the_protected_server_decides() -> None:
+    async with _clone_leads("fast") as (here, clone):
+        status = await asyncio.to_thread(threefold, "status", "--config", str(clone.config), **clone.environment())
+        assert "protect --take-over" in status.stdout
+        await clone.protect("--take-over")
+        assert await _open_fork(here) is None
+
+
+@pytest.mark.extra
 async def test_the_console_asks_and_recovers_the_state_before_the_clone() -> None:
     async with _clone_leads("fast") as (_, clone), console(clone) as running:
         question = await running.get("/actions/recover")

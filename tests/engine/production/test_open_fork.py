@@ -45,3 +45,5 @@ async def test_a_copy_withdraws_only_its_own_note_and_a_decision_covers_all_pres
     assert (await stored.decide((1, 900))).copy == "b"
     assert [await open_after_note("b", 500), await open_after_note("c", 700)] == ["", ""]
     assert await open_after_note("d", 901) == "d"
+    assert await open_after_note("b", 500) == "d"
+    assert not await stored.note(replace(FORK, copy="e", lsn=950)), "it has to try again"

@@ -25,8 +25,9 @@ class OpenFork:
     ``host`` is that of the copy's DRaaS server, which last wrote the note at ``seen_at``. ``copy`` is the random id
     that the copy's folder has for it, or "" without one. The note with the highest ``number`` counts.
 
-    A ``decided`` note says that a person has kept the protected server, and covers all forks up to its position. A copy
-    that is detached leaves its note ``withdrawn``, so that another copy can still write one.
+    A ``decided`` note says that a person has kept the protected server. That covers all forks up to the part and LSN
+    ``decided_to``, which each later note repeats. A copy that is detached leaves its note ``withdrawn``, so that
+    another copy can still write one.
     """
 
     part: int
@@ -36,6 +37,7 @@ class OpenFork:
     copy: str
     seen_at: datetime
     decided: bool = False
+    decided_to: tuple[int, int] = (0, 0)
     withdrawn: bool = False
     number: int = 1
 

@@ -36,16 +36,22 @@ class StoredFork:
         """Return the fork that needs a person, or None. A succession that cannot be read decides nothing."""
         return await self._if_open(await self._read())
 
-    async def note(self, fork: OpenFork) -> None:
-        """Store or renew a copy's note, unless it is decided, or another copy's goes first. Raises Unavailable."""
+    async def note(self, fork: OpenFork) -> bool:
+        """Store or renew a copy's note, unless it is decided. Raises Unavailable.
+
+        Returns False if the note has to wait, because another copy's goes first.
+        """
         stored = await self._read()
         if stored is None:
             await self._write(fork)
-            return
-        is_decided = stored.decided and fork.position <= stored.position
+            return True
+        if fork.position <= stored.decided_to:
+            return True
         is_others = stored.copy != fork.copy and stored.position <= fork.position
-        if not (is_decided or (is_others and await self._if_open(stored))):
-            await self._write(replace(fork, number=stored.number + 1))
+        if is_others and await self._if_open(stored):
+            return False
+        await self._write(replace(fork, decided_to=stored.decided_to, number=stored.number + 1))
+        return True
 
     async def decide(self, log_end: tuple[int, int]) -> OpenFork | None:
         """Record that a person has kept the server whose log reaches this part and LSN. Raises Unavailable.
@@ -54,7 +60,7 @@ class StoredFork:
         """
         if fork := await self.read_open():
             part, lsn = max(log_end, fork.position)
-            await self._write(replace(fork, part=part, lsn=int(lsn), decided=True, number=fork.number + 1))
+            await self._write(replace(fork, decided=True, decided_to=(part, int(lsn)), number=fork.number + 1))
         return fork
 
     async def withdraw(self, copy: str) -> None:
@@ -90,4 +96,5 @@ class StoredFork:
 def _fork_from(record: dict[str, Any]) -> OpenFork:
     """Build a note from its JSON record, and ignore fields of later versions."""
     times = {name: datetime.fromisoformat(record[name]) for name in ("parted_at", "seen_at")}
-    return OpenFork(**known_fields(OpenFork, record) | times)
+    decided_to = tuple(record.get("decided_to", (0, 0)))
+    return OpenFork(**known_fields(OpenFork, record) | times | {"decided_to": decided_to})

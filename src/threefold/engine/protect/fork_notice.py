@@ -83,8 +83,9 @@ class ForkNotice:
     async def _renew(self) -> None:
         """Write the note if there is one, and it is due."""
         deps = self._deps
-        if self._fork is not None and deps.clock.monotonic() - self._noted_at >= _RENEW_S:
-            await self._stored.note(replace(self._fork, seen_at=deps.clock.now()))
+        if self._fork is None or deps.clock.monotonic() - self._noted_at < _RENEW_S:
+            return
+        if await self._stored.note(replace(self._fork, seen_at=deps.clock.now())):
             self._noted_at = deps.clock.monotonic()
 
     async def _find(self, link: ReplicationLink) -> None:

@@ -26,6 +26,7 @@ from threefold.engine.production.standing import (
     unfinished_epochs,
 )
 from threefold.engine.production.stored_chain import StoredChain
+from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import Cause, Chain, Succession, choices_in_force, next_choice
 from threefold.engine.production.wording import explanation
 from threefold.engine.protect.deployment import Deployment
@@ -133,6 +134,8 @@ class ProductionGate:
         if cause is None and await self._may_be_overtaken(log, epoch):
             cause = Cause.CONTINUATION
         await self._settle_last_record(log, epoch, adds=cause is not None)
+        if self.is_chosen and cause in {None, Cause.CONTINUATION}:
+            await self._decide_open_fork()
         choice = await self._lasting_choice(link) if cause is Cause.TAKE_OVER else 0
         await self._forget_meeting(link)  # before the succession uses the choice up, in case of a crash in between
         if cause is not None:
@@ -201,6 +204,11 @@ class ProductionGate:
         lasts = await keeps_marks(link.dsn)
         is_saved = await link.read_slot(self.mark_of_choice) is not None
         return next_choice(self._chain) if lasts and is_saved else 0
+
+    async def _decide_open_fork(self) -> None:
+        """Record that a person has kept the primary, which is production already. Raises Unavailable."""
+        deps = self._deps
+        await StoredFork(deps.stores, deps.keyring, deps.clock).decide((self._log.head.part, self._log.end))
 
     async def _keep_last_choice(self, link: ReplicationLink) -> None:
         """Leave the primary one mark of a choice at most: the one that tells it from its earlier clones."""

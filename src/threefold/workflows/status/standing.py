@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from shlex import quote
 
 from threefold.assembly.bootstrap.components import Components, primary_of
 from threefold.assembly.bootstrap.guard import guard_files
@@ -22,7 +21,7 @@ from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.status.standing import StandingSeen, only_here_reason, original_reason
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.workflows.production import standing_reason
+from threefold.workflows.production import open_fork_hint, standing_reason
 
 _COUNT_TIMEOUT_S = 20.0
 
@@ -61,9 +60,7 @@ def with_open_fork(seen: StandingSeen, fork: OpenFork | None, settings: Settings
     if seen.standing == Standing(Role.COPY):
         is_own = fork.copy == guard_files(settings).copy_id()
         return replace(seen, reasons=(*seen.reasons, original_reason(fork))) if is_own else seen
-    folder = quote(str(settings.folder))
-    hint = f"if this is production, detach the other server, or run here: threefold up {folder} --take-over"
-    return replace(seen, open_fork=fork, fork_hint=hint)
+    return replace(seen, open_fork=fork, fork_hint=open_fork_hint(settings))
 
 
 async def with_only_here(seen: StandingSeen, parts: Components, dsn: str) -> StandingSeen:
