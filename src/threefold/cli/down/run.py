@@ -54,7 +54,7 @@ def down(given: DownOptions) -> None:
 
 
 def _assurance(home: Path) -> str:
-    """Return the sentence that the stop has lost nothing, unless the primary is a copy or replaced."""
+    """Return the message that no change is lost, or "" if the primary is a copy or replaced."""
     from threefold.assembly.bootstrap.guard import is_known_not_production  # noqa: PLC0415 - slow imports
     from threefold.assembly.settings.sections import load  # noqa: PLC0415
 
