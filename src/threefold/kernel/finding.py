@@ -1,0 +1,55 @@
+"""The one type in which every check reports its result. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+
+class Severity(StrEnum):
+    """How much a finding matters, from the least to the most."""
+
+    OK = "ok"  # the check has passed
+    NOTE = "note"  # worth knowing, and no reason for an alert
+    WARNING = "warning"
+    UNKNOWN = "unknown"  # it could not be measured whether commits are protected
+    CRITICAL = "critical"
+
+    @property
+    def rank(self) -> int:
+        """Return a number that is higher for a graver severity."""
+        return list(Severity).index(self)
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """What a check has found.
+
+    ``id`` stays the same across runs and releases, because alerts and the settings refer to it. It names the kind, and
+    after a slash what is concerned: "store-room/S1". ``cause`` says what was observed, ``consequence`` what follows for
+    the user, and ``remedy`` what solves it. ``subject`` is a label for a table, such as "store S1". ``since_s`` says
+    for how long the finding has applied, if that is known.
+    """
+
+    id: str
+    severity: Severity
+    cause: str
+    remedy: str = ""
+    consequence: str = ""
+    subject: str = ""
+    since_s: float | None = None
+
+    @property
+    def kind(self) -> str:
+        """Return the first part of the id: "store-room" for "store-room/S1"."""
+        return self.id.partition("/")[0]
+
+    @property
+    def text(self) -> str:
+        """Return the cause and the consequence as one line."""
+        return f"{self.cause}: {self.consequence}" if self.consequence else self.cause
+
+    @property
+    def is_fault(self) -> bool:
+        """Return whether a person should act on the finding."""
+        return self.severity not in {Severity.OK, Severity.NOTE}
