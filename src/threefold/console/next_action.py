@@ -115,7 +115,7 @@ def _answers(status: ProtectionStatus) -> bool:
 
 def _remedy(status: ProtectionStatus) -> Offer | None:
     """The console's form of the first hint that has one."""
-    return next((_OF_HINT[each.hint] for each in status.assessment.reasons if each.hint in _OF_HINT), None)
+    return next((_OF_HINT[each.remedy] for each in status.assessment.reasons if each.remedy in _OF_HINT), None)
 
 
 def _needs_drill(status: ProtectionStatus) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -29,6 +30,8 @@ class Finding:
     after a slash what is concerned: "store-room/S1". ``cause`` says what was observed, ``consequence`` what follows for
     the user, and ``remedy`` what solves it. ``subject`` is a label for a table, such as "store S1". ``since_s`` says
     for how long the finding has applied, if that is known.
+
+    An alert waits for [alerts] delay, or for ``min_delay_s`` if that is longer. With ``at_once``, it does not wait.
     """
 
     id: str
@@ -38,6 +41,8 @@ class Finding:
     consequence: str = ""
     subject: str = ""
     since_s: float | None = None
+    min_delay_s: float = 0.0
+    at_once: bool = False
 
     @property
     def kind(self) -> str:
@@ -53,3 +58,8 @@ class Finding:
     def is_fault(self) -> bool:
         """Return whether a person should act on the finding."""
         return self.severity not in {Severity.OK, Severity.NOTE}
+
+
+def gravest_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Sort findings by their severity, and keep the order of those with the same one."""
+    return tuple(sorted(findings, key=lambda each: -each.severity.rank))

@@ -14,7 +14,6 @@ from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.protection import Protection, Reason
 from threefold.engine.production.judgement import SESSION, Judgement, judge_primary
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.server_marks import ServerMarks
@@ -23,12 +22,13 @@ from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
 
 _TIMEOUT_S: Final = 15.0
 
 
-def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Reason:
+def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Finding:
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
     if _is_run_by_up(settings):
         folder = quote(str(settings.folder))
@@ -37,7 +37,7 @@ def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: S
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
     hint = advice(standing, take_over=_take_over_command(settings), detach=detach)
-    return Reason(Protection.UNPROTECTED, explanation(standing, leader), hint)
+    return Finding("not-production", Severity.CRITICAL, explanation(standing, leader), hint)
 
 
 def open_fork_hint(settings: Settings) -> str:
@@ -83,7 +83,7 @@ async def require_production(parts: Components, action: str) -> None:
         return
     if standing.needs_person:
         reason = standing_reason(standing, leader, parts.settings)
-        raise Refused(f"cannot {action}: {reason.text}", hint=reason.hint)
+        raise Refused(f"cannot {action}: {reason.text}", hint=reason.remedy)
     if judgement is not None and judgement.contested:
         raise Unavailable(
             f"cannot {action}: the DRaaS server's last report is about another server, or an earlier start of this one",

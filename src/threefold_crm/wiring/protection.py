@@ -17,12 +17,11 @@ from math import inf
 from typing import Final
 
 from threefold.engine.failover.deficiency import Deficiency
-from threefold.engine.health.protection import Reason
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding
 from threefold.kernel.majority import QUORUM
-from threefold.operations.monitoring.faults import Finding
 from threefold.operations.status.change_probe import ChangeProbe
 from threefold.operations.status.recent import MAX_AGE_S, RecentAnswers
 from threefold.operations.status.system_status import ProtectionStatus
@@ -156,11 +155,11 @@ def _state_of(status: ProtectionStatus) -> ProtectionState:
     )
 
 
-def _faults(found: Iterable[Reason | Finding]) -> tuple[Fault, ...]:
+def _faults(found: Iterable[Finding]) -> tuple[Fault, ...]:
     """Of those with the same effect and hint, such as "commits wait: ...", only the first."""
     faults: dict[tuple[str, str], Fault] = {}
     for each in found:
-        faults.setdefault((each.text.partition(":")[0], each.hint), Fault(each.text, each.hint))
+        faults.setdefault((each.text.partition(":")[0], each.remedy), Fault(each.text, each.remedy))
     return tuple(faults.values())
 
 

@@ -12,12 +12,12 @@ from tests.support.ports import free_port
 from tests.support.waiting import until
 from threefold.cli.source import run as source
 from threefold.cli.source import view as source_view
-from threefold.engine.health.protection import Protection, Reason
 from threefold.engine.source.assessment import CopyCondition
 from threefold.engine.source.follower import CopyPromoted
 from threefold.engine.source.observation import CopyFacts
 from threefold.engine.source.session import refuse_shared
 from threefold.kernel.errors import Fenced, Refused
+from threefold.kernel.finding import Finding, Severity
 from threefold.operations.monitoring.endpoint import TARGETS_VARIABLE
 
 
@@ -50,7 +50,7 @@ async def test_a_pooler_is_refused_only_if_it_shares_sessions() -> None:
 
 def test_the_status_prints_a_hint_once_after_its_reasons() -> None:
     hints = {"stopped": "see the log", "behind": "wait", "differs": "see the log"}
-    faults = tuple(Reason(Protection.UNPROTECTED, text, hint) for text, hint in hints.items())
+    faults = tuple(Finding("source", Severity.CRITICAL, text, hint) for text, hint in hints.items())
     lines = source_view.status_lines(Mock(system="shop"), CopyCondition(CopyFacts(), faults))
     shown = [str(line).replace("[bold]hint:[/]", "").strip() for line in lines[1:]]
     assert shown == ["stopped", "differs", "see the log", "behind", "wait"]

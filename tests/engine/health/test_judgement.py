@@ -34,7 +34,7 @@ def test_waiting_commits_are_the_headline_and_have_a_way_out() -> None:
     found = whole(commits(), replace(LEADER, state="stopped"), protect="threefold up dr")
     assert (found.protection, found.nobody_can_save) == (Protection.UNPROTECTED, True)
     assert "threefold guard --now" in found.way_out
-    assert {each.hint for each in found.reasons} == {"threefold up dr"}
+    assert {each.remedy for each in found.reasons} == {"threefold up dr"}
     assert "guard" not in whole(commits(), go_on="").way_out
 
 

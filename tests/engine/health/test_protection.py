@@ -36,7 +36,7 @@ def test_full_protection_needs_every_part_healthy() -> None:
 def test_a_problem_of_the_primary_determines_the_state(effect: Effect, protection: Protection) -> None:
     found = assess(Commits((CommitWaitProblem(effect, "why", "do this"),), since_s=4.0), LEADER, HEALTHY)
     assert (found.protection, found.protected) == (protection, False)
-    assert (found.reasons[0].text, found.reasons[0].hint, found.reasons[0].since_s) == ("why", "do this", 4.0)
+    assert (found.reasons[0].text, found.reasons[0].remedy, found.reasons[0].since_s) == ("why", "do this", 4.0)
 
 
 def test_an_unreachable_primary_makes_the_state_unknown() -> None:
@@ -92,7 +92,7 @@ def test_a_fence_is_the_only_reason_for_the_absent_draas_server() -> None:
     absent = CommitWaitProblem(Effect.BLOCKED, "commits wait: no DRaaS server is connected", "threefold protect")
     leader = LeaderSeen("waiting-for-primary", "commits wait: the primary is fenced; use --take-over", 1.0)
     (reason,) = assess(Commits((absent,)), leader, HEALTHY).reasons
-    assert (reason.text, reason.hint) == ("commits wait: the primary is fenced", "use --take-over")
+    assert (reason.text, reason.remedy) == ("commits wait: the primary is fenced", "use --take-over")
 
 
 def test_the_state_is_unknown_if_the_leader_has_no_connection_to_a_silent_primary() -> None:
@@ -121,7 +121,7 @@ def test_stores_without_writes_are_not_reported_if_no_leader_runs() -> None:
     unwritten = tuple(replace(store, wrote_s=99.0) for store in HEALTHY)
     for leader in (LeaderSeen("stopped", "", 99.0), LeaderSeen("streaming", "", 99.0)):
         found = assess(WAITS, leader, unwritten)
-        assert [reason.hint for reason in found.reasons] == ["threefold protect"]
+        assert [reason.remedy for reason in found.reasons] == ["threefold protect"]
 
 
 def test_if_no_store_answers_the_state_is_unknown() -> None:
@@ -131,7 +131,7 @@ def test_if_no_store_answers_the_state_is_unknown() -> None:
 
 def test_without_a_snapshot_the_protection_is_degraded() -> None:
     found = assess(WAITS, LEADER, HEALTHY, snapshots=0)
-    assert (found.protection, found.protected, found.reasons[0].hint) == (
+    assert (found.protection, found.protected, found.reasons[0].remedy) == (
         Protection.DEGRADED,
         True,
         "threefold snapshot",

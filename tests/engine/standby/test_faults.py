@@ -64,14 +64,14 @@ def test_repeated_ends_are_a_fault_until_the_replay_gets_further() -> None:
 )
 def test_a_standby_that_cannot_take_over_is_a_fault(agent: AgentStatus, active: str, warm: str, present: bool) -> None:
     finding, *_ = of_standbys({"cloud": agent}, NOW, active=active, warm=warm)
-    assert (finding.fault, finding.present) == ("standby/cloud", present)
+    assert (finding.id, finding.is_fault) == ("standby/cloud", present)
 
 
 def test_a_standby_on_a_different_machine_is_a_fault_until_it_is_promoted() -> None:
     agents = {"cloud": replace(AGENT, position={"machine": ["this machine sorts text differently"]})}
     _, finding = of_standbys(agents, NOW, active="office", warm="cloud")
-    assert (finding.fault, finding.present) == ("standby-machine/cloud", True)
-    assert not any(each.present for each in of_standbys(agents, NOW, active="cloud", warm="cloud"))
+    assert (finding.id, finding.is_fault) == ("standby-machine/cloud", True)
+    assert not any(each.is_fault for each in of_standbys(agents, NOW, active="cloud", warm="cloud"))
 
 
 @pytest.mark.parametrize("kind", [StepKind.STOPPED, StepKind.FENCED, StepKind.PROMOTING, StepKind.SERVING])

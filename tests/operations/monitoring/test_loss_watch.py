@@ -32,7 +32,7 @@ async def test_a_marked_part_is_unknown_then_open_then_accepted() -> None:
     async def seen(*open_faults: str) -> tuple[object, object, dict[str, bool]]:
         await watch._refresh(stored, leader)
         values = {each.metric: each.value for each in watch.samples(leader)}
-        faults = {each.fault: each.present for each in watch.findings(open_faults)}
+        faults = {each.id: each.is_fault for each in watch.findings(open_faults)}
         return values[UNDECIDED], values[TRANSACTIONS], faults
 
     assert list(watch.samples(leader)) == []

@@ -32,8 +32,8 @@ def status_lines(config: SourceConfig, condition: CopyCondition) -> list[Rendera
     facts, state = condition.facts, copy_state(condition)
     colour = "red" if state == Protection.UNPROTECTED else "yellow" if condition.faults else "green"
     lines: list[RenderableType] = [f"[bold]{config.system}[/]: [{colour}]{state}[/]"]
-    for hint in dict.fromkeys(each.hint for each in condition.faults):
-        lines += [f"  {escape(each.text)}" for each in condition.faults if each.hint == hint]
+    for hint in dict.fromkeys(each.remedy for each in condition.faults):
+        lines += [f"  {escape(each.text)}" for each in condition.faults if each.remedy == hint]
         lines += [f"  [bold]hint:[/] {escape(hint)}"] if hint else []
     if condition.promoted:
         return [*lines, "  the copy accepts writes, and no longer follows the source"]

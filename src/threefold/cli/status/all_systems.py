@@ -10,9 +10,9 @@ from rich.markup import escape
 from threefold.cli.shared.words import table
 from threefold.cli.status.files import coloured
 from threefold.cli.status.view import indented
-from threefold.engine.health.protection import GRAVEST, Protection, Reason
+from threefold.engine.health.protection import GRAVEST
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import plural
-from threefold.operations.monitoring.faults import Finding
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import systems_summary
 
@@ -43,12 +43,14 @@ def _reasons(rows: list[ProtectionStatus]) -> list[str]:
     systems: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         reasons = row.assessment.reasons
-        serious = [each for each in reasons if each.protection is not Protection.DEGRADED] or reasons[:1]
-        shown: list[Reason | Finding] = [*serious, *row.drill_faults]
+        serious = [each for each in reasons if each.severity is not Severity.WARNING] or reasons[:1]
+        shown: list[Finding] = [*serious, *row.drill_faults]
         if row.assessment.way_out:
-            shown.append(Reason(Protection.UNPROTECTED, "commits wait for Threefold", row.assessment.way_out))
+            shown.append(
+                Finding("commit-wait", Severity.CRITICAL, "commits wait for Threefold", row.assessment.way_out)
+            )
         for reason in shown:
-            systems.setdefault((reason.text, reason.hint), []).append(row.system)
+            systems.setdefault((reason.text, reason.remedy), []).append(row.system)
     lines = []
     for (text, hint), names in systems.items():
         who = ", ".join(names) if len(names) <= 3 else f"{names[0]} and {len(names) - 1} more"

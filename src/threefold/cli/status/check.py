@@ -11,7 +11,8 @@ from typing import Final
 
 from threefold.engine.health.judgement import degraded
 from threefold.engine.health.loss import LossState, remedy
-from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.health.protection import Protection
+from threefold.kernel.finding import Finding, Severity
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import protected_text, state_text, with_start
 
@@ -29,7 +30,7 @@ def of_one(status: ProtectionStatus) -> tuple[str, int]:
 
     A loss is CRITICAL until a person accepts it.
     """
-    drills = [Reason(Protection.DEGRADED, f"{each.text} (hint: {each.hint})") for each in status.drill_faults]
+    drills = [Finding(each.id, Severity.WARNING, f"{each.text} (hint: {each.remedy})") for each in status.drill_faults]
     assessment = degraded(status.assessment, drills)
     code, word = _CODES[Protection.UNPROTECTED if status.has_open_loss else assessment.protection]
     text = "; ".join(with_start(reason, status.at) for reason in assessment.reasons) or protected_text(status)

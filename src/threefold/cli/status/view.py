@@ -102,8 +102,8 @@ def _reasons(assessment: Assessment, now: datetime) -> list[str]:
     for index, reason in enumerate(assessment.reasons):
         if index:
             lines.append(f"  {escape(wording.with_start(reason, now))}")
-        if reason.hint:
-            lines.append(f"  [bold]hint:[/] {indented(reason.hint)}")
+        if reason.remedy:
+            lines.append(f"  [bold]hint:[/] {indented(reason.remedy)}")
     lines += [f"  [bold]way out:[/] {escape(each)}" for each in assessment.way_out.splitlines()]
     return list(dict.fromkeys(lines))
 

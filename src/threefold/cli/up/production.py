@@ -124,10 +124,10 @@ class ProductionCheck:
         """Let the person decide about a copy or a replaced primary. Raises Refused unless it is to take over."""
         reason = standing_reason(judgement.standing, judgement.leader, self._home.settings)
         if self._stays:
-            self._output.warn(escape(f"{reason.text}\n{reason.hint}"))
+            self._output.warn(escape(f"{reason.text}\n{reason.remedy}"))
             self._is_decided = self._has_warned = True
             return
-        hint = self._rehearsal_hint() if judgement.is_rehearsal else reason.hint
+        hint = self._rehearsal_hint() if judgement.is_rehearsal else reason.remedy
         if may_ask(self._output):
             rehearsal = "\nAs a rehearsal, it is complete: leave it." if judgement.is_rehearsal else ""
             lines = f"{reason.text}.\n{_CONSEQUENCE}{rehearsal}".splitlines()

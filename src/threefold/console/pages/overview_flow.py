@@ -10,7 +10,7 @@ from threefold.console.next_action import receives_changes
 from threefold.console.words import store_words
 from threefold.engine.failover.agent_beacon import SILENCE_S
 from threefold.engine.health.commit_wait import Effect
-from threefold.engine.health.protection import GRAVEST, Protection
+from threefold.engine.health.protection import GRAVEST, Protection, state_of
 from threefold.kernel.words import duration, plural, size
 from threefold.operations.status import site_words
 from threefold.operations.status.copy_form import copy_state
@@ -109,7 +109,7 @@ def _database_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane:
         to_stores = (Flow.IDLE,) * len(stores)
     if (source := status.source) is None or source.promoted:
         return Lane((_primary(status, "Database", Flow.IDLE), leader), to_stores)
-    tone = TONES[source.faults[0].protection] if source.faults else Tone.GOOD
+    tone = TONES[state_of(source.faults)] if source.faults else Tone.GOOD
     flow = {Tone.BAD: Flow.STOPS, Tone.UNKNOWN: Flow.IDLE}.get(tone, Flow.FLOWS)
     lag = "" if source.rpo_s is None else f"lag {duration(source.rpo_s)}"
     state = "followed" if tone is Tone.GOOD else copy_state(source)

@@ -17,7 +17,8 @@ from threefold.engine.health import manager_advice
 from threefold.engine.health.agent_links import AgentLink, agent_command
 from threefold.engine.health.commit_wait import Effect
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, RestoreLeft, SetStatus
-from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
+from threefold.engine.health.protection import Assessment, Commits, Protection, state_of
+from threefold.kernel.finding import Finding, Severity, gravest_first
 from threefold.kernel.words import plural, size
 
 # The problems despite which every file of a set is stored.
@@ -61,7 +62,7 @@ class SetCondition:
 
     wanted: WantedSet
     runs: bool | None
-    faults: Mapping[str, Reason]
+    faults: Mapping[str, Finding]
     status: SetStatus | None = None
     host: str = ""
     synchronous: bool = False
@@ -71,7 +72,7 @@ class SetCondition:
     @property
     def protection(self) -> Protection:
         """Return the set's state: that of its gravest fault, or "protected" if it has none."""
-        return min((each.protection for each in self.faults.values()), key=GRAVEST.index, default=Protection.PROTECTED)
+        return state_of(self.faults.values())
 
     @property
     def lossless(self) -> bool:
@@ -82,6 +83,16 @@ class SetCondition:
     def is_settled(self) -> bool:
         """Return whether the set is free of the faults that are usual for a moment after its agent's start."""
         return _AFTER_A_START.isdisjoint(self.faults)
+
+
+def agent_id(standby: str) -> str:
+    """Return the id of a finding about the files agent with this standby name."""
+    return f"files-agent/{standby}"
+
+
+def fault_id(set_name: str, kind: str) -> str:
+    """Return the id of a finding about a set of files. ``kind`` is a `Cause` or a `FilesProblemKind`."""
+    return f"files/{set_name}/{kind}"
 
 
 def assess_files(
@@ -99,9 +110,9 @@ def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment
     if not sets:
         return database
     found = dict.fromkeys((*database.reasons, *(reason for each in sets for reason in each.faults.values())))
-    reasons = tuple(sorted(found, key=lambda reason: GRAVEST.index(reason.protection)))
+    reasons = gravest_first(found)
     protected = database.protected and all(each.lossless for each in sets)
-    return Assessment(reasons[0].protection if reasons else database.protection, protected, reasons)
+    return Assessment(state_of(reasons) if reasons else database.protection, protected, reasons)
 
 
 def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondition:
@@ -113,7 +124,12 @@ def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondit
         return replace(condition, restore=left)
     text = f"files {condition.wanted.name}: their restore was interrupted, {describe_left(left)}"
     hint = left.command or "run the same `threefold recover` command again"
-    faults = {**condition.faults, FilesProblemKind.RESTORE_INTERRUPTED: Reason(Protection.DEGRADED, text, hint)}
+    faults = {
+        **condition.faults,
+        FilesProblemKind.RESTORE_INTERRUPTED: Finding(
+            fault_id(condition.wanted.name, FilesProblemKind.RESTORE_INTERRUPTED), Severity.WARNING, text, hint
+        ),
+    }
     return replace(condition, faults=faults, restore=left)
 
 
@@ -129,29 +145,45 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
     (beacon, certain), agent = seen, f"the files agent {wanted.standby}"
     if commits.agents is None:
         text = f"unknown whether {agent} runs: the primary does not show its standbys"
-        return SetCondition(wanted, None, {Cause.UNKNOWN: Reason(Protection.UNKNOWN, text, "threefold check")})
+        return SetCondition(
+            wanted, None, {Cause.UNKNOWN: Finding(agent_id(wanted.standby), Severity.UNKNOWN, text, "threefold check")}
+        )
     link = next((each for each in commits.agents if each.name == wanted.standby), None)
     if link is None:
         return SetCondition(wanted, False, {Cause.NO_AGENT: _absent(wanted.standby, seen)})
     if link.cut_off:
         text = f"files {wanted.name}: {agent} cannot write to two stores"
-        reason = Reason(Protection.UNPROTECTED, text, "check the stores from the agent's host")
+        reason = Finding(
+            fault_id(wanted.name, FilesProblemKind.FAILING),
+            Severity.CRITICAL,
+            text,
+            "check the stores from the agent's host",
+        )
         return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
     if not certain:
         text = f"the state of {agent} is unknown: too few stores answer"
-        return SetCondition(wanted, True, {Cause.UNKNOWN: Reason(Protection.UNKNOWN, text, "threefold store status")})
+        return SetCondition(
+            wanted,
+            True,
+            {Cause.UNKNOWN: Finding(agent_id(wanted.standby), Severity.UNKNOWN, text, "threefold store status")},
+        )
     if beacon is None or beacon.state != "running":
         text = f"{agent} is starting" + (f": {beacon.reason}" if beacon and beacon.state == "waiting" else "")
-        return SetCondition(wanted, True, {Cause.STARTING: Reason(Protection.DEGRADED, text)})
+        return SetCondition(wanted, True, {Cause.STARTING: Finding(agent_id(wanted.standby), Severity.WARNING, text)})
     status = next((each for each in beacon.sets if each.name == wanted.name), None)
     if status is None:
         text = f"files {wanted.name}: {agent} runs with other settings, and does not store them"
-        reason = Reason(Protection.UNPROTECTED, text, f"give the agent on {beacon.host} these settings, and restart it")
+        reason = Finding(
+            fault_id(wanted.name, FilesProblemKind.FAILING),
+            Severity.CRITICAL,
+            text,
+            f"give the agent on {beacon.host} these settings, and restart it",
+        )
         return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
     return with_restore(replace(_of_running(wanted, status, link, commits, now), host=beacon.host), status.restore)
 
 
-def _absent(standby: str, seen: BeaconSeen) -> Reason:
+def _absent(standby: str, seen: BeaconSeen) -> Finding:
     """Explain that new files are unprotected because their agent is not connected, using its last beacon."""
     beacon, certain = seen
     if beacon is None:
@@ -161,7 +193,7 @@ def _absent(standby: str, seen: BeaconSeen) -> Reason:
     else:
         how = f"on {beacon.host} {'was stopped' if beacon.state == 'stopped' else 'is not connected'}"
     text = f"new files are not protected: the files agent {standby} {how}"
-    return Reason(Protection.UNPROTECTED, text, f"on the host with the files: {agent_command(standby)}")
+    return Finding(agent_id(standby), Severity.CRITICAL, text, f"on the host with the files: {agent_command(standby)}")
 
 
 def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits, now: datetime) -> SetCondition:
@@ -174,23 +206,34 @@ def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: 
     faults = dict(_problems(status))
     unlimited = starting or (status.first_copy and pending_s is not None) or not _HARMLESS.issuperset(faults)
     if pending_s is not None:
-        faults[Cause.PENDING] = Reason(Protection.DEGRADED, _describe_pending(status), since_s=pending_s)
+        faults[Cause.PENDING] = Finding(
+            fault_id(wanted.name, Cause.PENDING), Severity.WARNING, _describe_pending(status), since_s=pending_s
+        )
     elif starting:
-        faults[Cause.STARTING] = Reason(Protection.DEGRADED, "the first scan since the agent's start is not finished")
+        faults[Cause.STARTING] = Finding(
+            fault_id(wanted.name, Cause.STARTING),
+            Severity.WARNING,
+            "the first scan since the agent's start is not finished",
+        )
     if not synchronous:
         faults |= [_not_waiting(wanted, status, link, commits)]
     rpo_s = max(delay_s, pending_s or 0.0)
     measured = rpo_s > 0 or (synchronous and pending_s is None)
-    named = {kind: replace(each, text=f"files {wanted.name}: {each.text}") for kind, each in faults.items()}
+    named = {kind: replace(each, cause=f"files {wanted.name}: {each.cause}") for kind, each in faults.items()}
     return SetCondition(wanted, True, named, status, "", synchronous, rpo_s if measured and not unlimited else None)
 
 
-def _problems(status: SetStatus) -> Iterator[tuple[str, Reason]]:
+def _problems(status: SetStatus) -> Iterator[tuple[str, Finding]]:
     """Turn the problems that an agent reports about a set into one reason for each kind of problem."""
     for kind in dict.fromkeys(each.kind for each in status.problems):
         of_kind = [each for each in status.problems if each.kind == kind]
-        protection = Protection.UNPROTECTED if kind == FilesProblemKind.FAILING else Protection.DEGRADED
-        yield kind, Reason(protection, "; ".join(each.message for each in of_kind), of_kind[0].hint)
+        severity = Severity.CRITICAL if kind == FilesProblemKind.FAILING else Severity.WARNING
+        yield (
+            kind,
+            Finding(
+                fault_id(status.name, kind), severity, "; ".join(each.message for each in of_kind), of_kind[0].hint
+            ),
+        )
 
 
 def _describe_pending(status: SetStatus) -> str:
@@ -202,20 +245,22 @@ def _describe_pending(status: SetStatus) -> str:
     return f"{amount} not stored yet" + (f": {', '.join(status.pending_paths)}{more}" if status.pending_paths else "")
 
 
-def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Reason]:
+def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Finding]:
     """Return the cause and the reason for a set whose files commits do not wait for, with a remedy if one exists."""
     text = "commits do not wait for them"
     if not status.waits:
-        return Cause.FOLLOWS, Reason(Protection.DEGRADED, f"they are scanned, and {text}")
+        return Cause.FOLLOWS, Finding(
+            fault_id(wanted.name, Cause.FOLLOWS), Severity.WARNING, f"they are scanned, and {text}"
+        )
     if not wanted.waits or link.awaited:  # a managed source, or a reason that applies to the database as well
-        return Cause.FOLLOWS, Reason(Protection.DEGRADED, text)
+        return Cause.FOLLOWS, Finding(fault_id(wanted.name, Cause.FOLLOWS), Severity.WARNING, text)
     ready = link.confirms and commits.wanted_names
     hint = (
         manager_advice.hint(commits.manager, {manager_advice.NAMES: commits.wanted_names})
         if ready
         else "threefold check"
     )
-    return Cause.NOT_AWAITED, Reason(Protection.DEGRADED, text, hint)
+    return Cause.NOT_AWAITED, Finding(fault_id(wanted.name, Cause.NOT_AWAITED), Severity.WARNING, text, hint)
 
 
 def _age_s(at: str, now: datetime) -> float:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.engine.health.protection import Protection, Reason
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.sql_text import identifier, literal
 from threefold.kernel.words import duration, size
 
@@ -19,7 +19,7 @@ _STOPS: Final = "commits that wait for Threefold stop with the next new connecti
 _MANY_CHECKPOINTS: Final = 4  # times max_wal_size
 
 # By subject: its warning, or None if it was examined and is in order. An absent subject is unknown.
-Forecast = Mapping[str, Reason | None]
+Forecast = Mapping[str, Finding | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +56,9 @@ class PrimaryOutlook:
         return min((each for each in (slot.safe, self.free) if each is not None), default=None)
 
 
-def of_rejected_login(message: str, hint: str) -> Reason:
+def of_rejected_login(message: str, hint: str) -> Finding:
     """Build the warning that Threefold's role cannot log in, so that commits stop with the next new connection."""
-    return Reason(Protection.DEGRADED, f"Threefold's role cannot log in, so {_STOPS}: {message}", hint)
+    return Finding(ROLE, Severity.WARNING, f"Threefold's role cannot log in, so {_STOPS}: {message}", hint)
 
 
 def for_observer(forecast: Forecast, *, elsewhere: bool) -> Forecast:
@@ -77,13 +77,15 @@ def of_primary(outlook: PrimaryOutlook, own_slot: str) -> Forecast:
     return {ROLE: _of_password(outlook), SLOTS: next(_of_slots(outlook, own_slot), None)}
 
 
-def of_certificate(whose: str, ends: datetime, now: datetime) -> Reason | None:
+def of_certificate(whose: str, ends: datetime, now: datetime) -> Finding | None:
     """Return a warning if the certificate of ``whose`` has ended or ends within `NOTICE`, and otherwise None."""
     if ends - now > NOTICE:
         return None
     when = f"ends in {duration((ends - now).total_seconds())}" if ends > now else "has ended"
     text = f"the certificate of {whose} {when} ({ends:%Y-%m-%d %H:%M} UTC): new connections fail after that"
-    return Reason(Protection.DEGRADED, text, "renew it; `threefold storage serve` takes the new file by itself")
+    return Finding(
+        CERTIFICATE + whose, Severity.WARNING, text, "renew it; `threefold storage serve` takes the new file by itself"
+    )
 
 
 def room_text(outlook: PrimaryOutlook, own_slot: str) -> str:
@@ -98,16 +100,16 @@ def room_text(outlook: PrimaryOutlook, own_slot: str) -> str:
     return f"The primary has room for {size(max(room, 0))} more WAL{_lasting(outlook, room)}; then {then}."
 
 
-def _of_password(outlook: PrimaryOutlook) -> Reason | None:
+def _of_password(outlook: PrimaryOutlook) -> Finding | None:
     """Return a warning if the password of our role has expired or expires within `NOTICE`, and otherwise None."""
     if outlook.expires_s is None or outlook.expires_s > NOTICE.total_seconds():
         return None
     when = f"expires in {duration(outlook.expires_s)}" if outlook.expires_s > 0 else "has expired"
     hint = f"on the primary: ALTER ROLE {identifier(outlook.role)} VALID UNTIL 'infinity';"
-    return Reason(Protection.DEGRADED, f"the password of role {outlook.role} {when}: after that, {_STOPS}", hint)
+    return Finding(ROLE, Severity.WARNING, f"the password of role {outlook.role} {when}: after that, {_STOPS}", hint)
 
 
-def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Reason]:
+def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Finding]:
     """Yield a warning for each slot that will fill the disk, or is ours and near its limit; the largest first."""
     for slot in sorted(outlook.slots, key=lambda each: -each.retained):
         room, keeps = outlook.room(slot), f"replication slot {slot.name} keeps {size(slot.retained)} of WAL"
@@ -115,10 +117,10 @@ def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Reason]:
         hint = "let the DRaaS server catch up, or give the primary more room" if slot.name == own_slot else drop
         if _will_fill_disk(slot, outlook):
             left = "" if room is None else f"; {size(room)} are free{_lasting(outlook, room)}"
-            yield Reason(Protection.DEGRADED, f"{keeps}, and will fill the primary's disk{left}", hint)
+            yield Finding(SLOTS, Severity.WARNING, f"{keeps}, and will fill the primary's disk{left}", hint)
         elif slot.name == own_slot and slot.safe is not None and slot.safe < slot.retained > outlook.max_wal_bytes:
             left = f"{size(max(slot.safe, 0))}{_lasting(outlook, slot.safe)}"
-            yield Reason(Protection.DEGRADED, f"{keeps}; PostgreSQL gives it up after another {left}", hint)
+            yield Finding(SLOTS, Severity.WARNING, f"{keeps}; PostgreSQL gives it up after another {left}", hint)
 
 
 def _will_fill_disk(slot: Slot, outlook: PrimaryOutlook) -> bool:

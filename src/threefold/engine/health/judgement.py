@@ -19,23 +19,24 @@ from threefold.engine.health.files_condition import SetCondition, with_files
 from threefold.engine.health.left_out import LeftOut
 from threefold.engine.health.loss import Loss, loss_reasons
 from threefold.engine.health.protection import (
-    GRAVEST,
     Assessment,
     Commits,
     LeaderSeen,
     Protection,
-    Reason,
     StoreSeen,
     assess,
+    state_of,
 )
+from threefold.kernel.finding import Finding, Severity, gravest_first
 from threefold.kernel.words import exact_duration
 from threefold.postgres.host_choice import HostState, conflict
 
 _WAITING_S: Final = 2.0  # after a wait this long while another fault exists, commits are reported as waiting
 _PROTECT: Final = re.compile(r"threefold protect(?! --)")
 _FILES_AGENT: Final = re.compile(r"threefold files run(?: --standby \w+)?")
-_UNKNOWN_LOSSES: Final = Reason(
-    Protection.UNKNOWN,
+_UNKNOWN_LOSSES: Final = Finding(
+    "loss-unknown",
+    Severity.UNKNOWN,
     "unknown whether the primary lacks confirmed commits: cannot read the earlier parts of the log",
     "threefold list",
 )
@@ -84,8 +85,8 @@ class Core:
     snapshots: int | None = None
     snapshot_pending: bool = False
     upgrade: str = ""
-    only: Reason | None = None
-    held_back: Reason | None = None
+    only: Finding | None = None
+    held_back: Finding | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +97,7 @@ class Surroundings:
     """
 
     setup: Setup = Setup()
-    faults: Sequence[Reason] = ()
+    faults: Sequence[Finding] = ()
     files: Sequence[SetCondition] = ()
     losses: Sequence[Loss] | None = ()
     hosts: Sequence[HostState] = ()
@@ -124,7 +125,8 @@ def judge(core: Core, around: Surroundings) -> Health:
     database = degraded(commits, faults)
     database = around.copy.added_to(database) if around.copy else database
     several = [
-        Reason(Protection.UNPROTECTED, each.message, each.hint) for each in filter(None, [conflict(around.hosts)])
+        Finding("writable-servers", Severity.CRITICAL, each.message, each.hint)
+        for each in filter(None, [conflict(around.hosts)])
     ]
     added = several + ([_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses))
     whole = _lacking(with_files(database, around.files), around.left_out)
@@ -132,7 +134,7 @@ def judge(core: Core, around: Surroundings) -> Health:
     return Health(*(_concluded(each, core, around) for each in found))
 
 
-def degraded(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
+def degraded(assessment: Assessment, reasons: Sequence[Finding]) -> Assessment:
     """Add faults to an assessment, despite which commits still wait for the stores.
 
     They only turn "protected" into "degraded".
@@ -141,7 +143,7 @@ def degraded(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
     return replace(assessment, protection=state, reasons=(*assessment.reasons, *reasons))
 
 
-def missing_guard(commits: Commits, setup: Setup) -> Reason | None:
+def missing_guard(commits: Commits, setup: Setup) -> Finding | None:
     """Return a warning if max_wait is set, but no guard is ready to end the wait of commits.
 
     Returns None if a guard is ready, or if that is unknown.
@@ -150,8 +152,8 @@ def missing_guard(commits: Commits, setup: Setup) -> Reason | None:
         return None
     text = f"commits would wait longer than max_wait, {exact_duration(setup.limit_s)}"
     if commits.guard:
-        return Reason(Protection.DEGRADED, f"{text}: the guard is held back", "its log has the reason")
-    return Reason(Protection.DEGRADED, f"{text}: no guard is connected to the primary", setup.guard)
+        return Finding("guard-absent", Severity.WARNING, f"{text}: the guard is held back", "its log has the reason")
+    return Finding("guard-absent", Severity.WARNING, f"{text}: no guard is connected to the primary", setup.guard)
 
 
 def _lacking(assessment: Assessment, left_out: Sequence[LeftOut]) -> Assessment:
@@ -166,7 +168,7 @@ def _lacking(assessment: Assessment, left_out: Sequence[LeftOut]) -> Assessment:
 def _of_commits(core: Core) -> Assessment:
     """Assess the path of a commit alone, and report commits that wait although no other reason explains it."""
     if core.only is not None:
-        return Assessment(core.only.protection, False, (core.only,))
+        return Assessment(state_of([core.only]), False, (core.only,))
     found = assess(
         core.commits,
         core.leader,
@@ -180,20 +182,21 @@ def _of_commits(core: Core) -> Assessment:
     unexplained = not found.holds and not any(map(_says_that_commits_wait, found.reasons))
     if unexplained and core.commits.waiting_s >= _WAITING_S and _only_stores_confirm(core):
         return _with(
-            found, [Reason(Protection.UNPROTECTED, f"{WAIT}the primary gets no confirmation", "threefold check")]
+            found,
+            [Finding("commit-wait", Severity.CRITICAL, f"{WAIT}the primary gets no confirmation", "threefold check")],
         )
     return found
 
 
-def _with(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
+def _with(assessment: Assessment, reasons: Sequence[Finding]) -> Assessment:
     """Add reasons of any severity to an assessment, whose state becomes that of the gravest reason.
 
     Each added reason precedes the others of its severity.
     """
     if not reasons:
         return assessment
-    every = tuple(sorted((*reasons, *assessment.reasons), key=lambda each: GRAVEST.index(each.protection)))
-    state = every[0].protection
+    every = gravest_first((*reasons, *assessment.reasons))
+    state = state_of(every)
     return Assessment(state, assessment.protected and state is Protection.DEGRADED, every)
 
 
@@ -204,14 +207,14 @@ def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Asse
     waits = [each for each in reasons if _says_that_commits_wait(each)]
     # With a managed source, the application commits elsewhere.
     stopped = bool(waits) and core.only is None and _only_stores_confirm(core) and around.copy is None
-    for_us = any(not each.hint.startswith(START_OTHER) for each in waits) or _has_lost_leader(core)
+    for_us = any(not each.remedy.startswith(START_OTHER) for each in waits) or _has_lost_leader(core)
     way_out = _way_out(core.commits, around.setup) if for_us else ""
     return replace(assessment, reasons=reasons, nobody_can_save=stopped, goes_on=goes_on, way_out=way_out)
 
 
-def _says_that_commits_wait(reason: Reason) -> bool:
+def _says_that_commits_wait(reason: Finding) -> bool:
     """Decide by its text whether a reason reports that commits are blocked."""
-    return reason.protection is Protection.UNPROTECTED and "commits wait" in reason.text
+    return reason.severity is Severity.CRITICAL and "commits wait" in reason.text
 
 
 def _only_stores_confirm(core: Core) -> bool:
@@ -225,16 +228,16 @@ def _only_stores_confirm(core: Core) -> bool:
 
 def _has_lost_leader(core: Core) -> bool:
     """Decide whether no leader reports, although the last leader saw that commits wait for it."""
-    return core.only is not None and core.only.protection is Protection.UNPROTECTED and _only_stores_confirm(core)
+    return core.only is not None and core.only.severity is Severity.CRITICAL and _only_stores_confirm(core)
 
 
-def _going_on(reasons: Sequence[Reason]) -> Iterator[Reason]:
+def _going_on(reasons: Sequence[Finding]) -> Iterator[Finding]:
     """Reword the reasons for the time in which the guard confirms commits, and put the guard's reason first.
 
     The other reasons are its causes, so they lose their prefix "commits wait".
     """
     for each in sorted(reasons, key=lambda reason: reason.text != GOES_ON):
-        yield each if each.hint.startswith(START_OTHER) else replace(each, text=each.text.removeprefix(WAIT))
+        yield each if each.remedy.startswith(START_OTHER) else replace(each, cause=each.cause.removeprefix(WAIT))
 
 
 def _way_out(commits: Commits, setup: Setup) -> str:
@@ -244,7 +247,7 @@ def _way_out(commits: Commits, setup: Setup) -> str:
     return f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}\n{setup.way_out}"
 
 
-def _for_user(reason: Reason, setup: Setup) -> Reason:
+def _for_user(reason: Finding, setup: Setup) -> Finding:
     """Replace the commands in a reason's hint by those with which this user starts the DRaaS server and the agent."""
-    hint = _PROTECT.sub(lambda found: setup.protect or found[0], reason.hint)
-    return replace(reason, hint=_FILES_AGENT.sub(lambda found: setup.files or found[0], hint))
+    hint = _PROTECT.sub(lambda found: setup.protect or found[0], reason.remedy)
+    return replace(reason, remedy=_FILES_AGENT.sub(lambda found: setup.files or found[0], hint))

@@ -10,7 +10,8 @@ from collections.abc import Mapping
 from math import inf
 
 from threefold.engine.health.beacon import WAKE_S, LeaderStatus, sequence
-from threefold.engine.health.protection import LEADER_SILENT_S, Reason
+from threefold.engine.health.protection import LEADER_SILENT_S
+from threefold.kernel.finding import Finding
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.metrics import Histogram
 from threefold.storage.stores.beacons import BeaconCopies
@@ -25,7 +26,7 @@ class LeaderFeed:
         self.behind_bytes: Mapping[str, int] = {}  # by voting store; known only to the leader
         self.read_at = -inf  # the last attempt to read the beacon
         self.archives = True  # false once the leader has seen that archive_mode is off
-        self.not_production: Reason | None = None  # set while this process's primary is a copy, or replaced
+        self.not_production: Finding | None = None  # set while this process's primary is a copy, or replaced
         self._own = False
         self._idle_since = inf
         self._slot_bytes: float | None = None

@@ -13,8 +13,8 @@ from typing import Final
 
 from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
 from threefold.engine.health.applications import Application, PresetFiles
-from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import plural
 
 SET: Final = "set"
@@ -49,9 +49,9 @@ class LeftOut:
         return f"{self.remedy}; or {accept_hint(self.key)}"
 
     @property
-    def reason(self) -> Reason:
+    def reason(self) -> Finding:
         """Return this gap as a reason why the protection is degraded."""
-        return Reason(Protection.DEGRADED, self.text, self.hint)
+        return Finding(f"left-out/{self.kind}/{self.subject}", Severity.WARNING, self.text, self.hint)
 
 
 @dataclass(frozen=True, slots=True)

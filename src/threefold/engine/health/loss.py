@@ -8,12 +8,12 @@ earlier releases ended have no mark: whether a person chose their end is not rec
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
-from threefold.engine.health.protection import Protection, Reason
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import plural
 from threefold.storage.quorum.history import EarlierPart
 
@@ -187,13 +187,18 @@ def describe(loss: Loss) -> str:
     return f"{server} lacks {what} of the log{prepared}: written {period(count)}, in {places(count)}; {_UNANSWERED}"
 
 
-def loss_reasons(losses: Iterable[Loss]) -> list[Reason]:
+def loss_reasons(losses: Iterable[Loss]) -> list[Finding]:
     """Turn each undecided loss into a reason in the system's state.
 
     New commits are protected despite a loss, so it only degrades the protection. An uncounted loss makes it unknown.
     """
-    reasons = [(each, Reason(Protection.DEGRADED, describe(each), remedy(each))) for each in losses if each.undecided]
-    return [reason if each.count else replace(reason, protection=Protection.UNKNOWN) for each, reason in reasons]
+    return [_reason(each) for each in losses if each.undecided]
+
+
+def _reason(loss: Loss) -> Finding:
+    if loss.count:
+        return Finding(f"loss/{loss.id}", Severity.WARNING, describe(loss), remedy(loss))
+    return Finding(f"loss-unknown/{loss.id}", Severity.UNKNOWN, describe(loss), remedy(loss))
 
 
 def _moment(iso: str) -> str:

@@ -16,6 +16,7 @@ from threefold.engine.health.agent_links import AgentLink
 from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.store_writes import STALE_S
+from threefold.kernel.finding import Finding, Severity
 from threefold.storage.quorum.constants import QUORUM, STORES
 
 # A leader whose last report is older than this is silent. It reports every two seconds.
@@ -31,16 +32,6 @@ class Protection(StrEnum):
     DEGRADED = "degraded"  # one more failure would end the protection, or the settings limit it (async)
     UNPROTECTED = "unprotected"
     UNKNOWN = "unknown"
-
-
-@dataclass(frozen=True, slots=True)
-class Reason:
-    """One reason why the database is not fully protected. ``since_s`` says for how long, if that is known."""
-
-    protection: Protection
-    text: str
-    hint: str = ""
-    since_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +122,7 @@ class Assessment:
 
     protection: Protection
     protected: bool
-    reasons: tuple[Reason, ...]
+    reasons: tuple[Finding, ...]
     nobody_can_save: bool = False
     goes_on: bool = False
     way_out: str = ""
@@ -160,19 +151,19 @@ def assess(
     begins = leader is not None and leader.begins_epoch
     found = [*_of_commits(commits, begins=begins), *_of_leader(leader, stores, commits), *_of_stores(leader, stores)]
     if fence := _of_fence(leader):  # the hint to start a DRaaS server would mislead
-        found = [fence, *(each for each in found if each.hint != "threefold protect" and fence.text not in each.text)]
+        found = [fence, *(each for each in found if each.remedy != "threefold protect" and fence.text not in each.text)]
     if snapshot_pending:
         text = "changes since the new part of the log began cannot be recovered yet: its snapshot is not complete"
-        found.append(Reason(Protection.UNPROTECTED, text, "threefold snapshot"))
+        found.append(Finding("snapshot-pending", Severity.CRITICAL, text, "threefold snapshot"))
     if upgrade:
         found.append(
-            Reason(Protection.DEGRADED, f"{upgrade}: automatic fail-over is paused", "threefold upgrade check")
+            Finding("upgrade", Severity.WARNING, f"{upgrade}: automatic fail-over is paused", "threefold upgrade check")
         )
     if snapshots == 0:
         text = "no snapshot yet: nothing can be recovered without one"
-        found.append(Reason(Protection.DEGRADED, text, "threefold snapshot"))
-    reasons = tuple(sorted(found, key=lambda reason: (GRAVEST.index(reason.protection), reason.since_s is None)))
-    protection = reasons[0].protection if reasons else Protection.PROTECTED
+        found.append(Finding("snapshot", Severity.WARNING, text, "threefold snapshot"))
+    reasons = tuple(sorted(found, key=lambda reason: (-reason.severity.rank, reason.since_s is None)))
+    protection = state_of(reasons)
     bounded = any(each.effect is Effect.BOUNDED for each in commits.problems or ())
     between = leader is not None and leader.state == "between-epochs"
     measured = protection in {Protection.PROTECTED, Protection.DEGRADED} and not bounded and not between
@@ -182,14 +173,25 @@ def assess(
 GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 _HELD_BACK: Final = frozenset({Effect.BLOCKED, Effect.BOUNDED})
 _OF_EFFECT: Final = {
-    Effect.UNCONFIRMED: Protection.UNPROTECTED,
-    Effect.BLOCKED: Protection.UNPROTECTED,
-    Effect.BOUNDED: Protection.DEGRADED,
-    Effect.UNKNOWN: Protection.UNKNOWN,
+    Effect.UNCONFIRMED: Severity.CRITICAL,
+    Effect.BLOCKED: Severity.CRITICAL,
+    Effect.BOUNDED: Severity.WARNING,
+    Effect.UNKNOWN: Severity.UNKNOWN,
+}
+_STATES: Final = {
+    Severity.CRITICAL: Protection.UNPROTECTED,
+    Severity.UNKNOWN: Protection.UNKNOWN,
+    Severity.WARNING: Protection.DEGRADED,
 }
 
 
-def _of_fence(leader: LeaderSeen | None) -> Reason | None:
+def state_of(findings: Iterable[Finding]) -> Protection:
+    """Return the state that the gravest of the findings gives to a system."""
+    states = (_STATES[each.severity] for each in findings if each.is_fault)
+    return min(states, key=GRAVEST.index, default=Protection.PROTECTED)
+
+
+def _of_fence(leader: LeaderSeen | None) -> Finding | None:
     """Return the reason that a DRaaS server reports while a catch-up keeps it from leading, or None.
 
     Its beacon states the cause and the way out (protect/admission.py).
@@ -197,10 +199,10 @@ def _of_fence(leader: LeaderSeen | None) -> Reason | None:
     if leader is None or not leader.lives or leader.state != "waiting-for-primary":
         return None
     text, _, hint = leader.reason.partition("; ")
-    return Reason(Protection.UNPROTECTED, text, hint) if text.startswith("commits wait: ") else None
+    return Finding("leader", Severity.CRITICAL, text, hint) if text.startswith("commits wait: ") else None
 
 
-def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
+def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
     """Yield a reason for each problem that the primary reports, or one reason if it cannot be queried.
 
     ``begins`` means that the leader is between two epochs. It is not connected to the primary then, but will be soon,
@@ -209,42 +211,44 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
     if commits.problems is None:
         text = f"cannot query the primary, so it is unknown whether commits wait for the stores: {commits.error}"
         hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
-        yield Reason(Protection.UNKNOWN, text, hint, commits.since_s)
+        yield Finding("primary", Severity.UNKNOWN, text, hint, since_s=commits.since_s)
     for problem in commits.problems or ():
         passes = begins and problem.effect is Effect.BLOCKED
-        protection = Protection.DEGRADED if passes else _OF_EFFECT[problem.effect]
-        yield Reason(protection, problem.text, problem.hint, commits.since_s)
+        severity = Severity.WARNING if passes else _OF_EFFECT[problem.effect]
+        yield Finding("commit-wait", severity, problem.text, problem.hint, since_s=commits.since_s)
 
 
-def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits) -> Iterator[Reason]:
+def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits) -> Iterator[Finding]:
     """Yield the reason against the DRaaS server, if any: it never ran, has ended, is silent, or does not stream."""
     has_quorum = sum(each.answers for each in stores) >= QUORUM
     if leader is None:
         if has_quorum:
-            yield Reason(Protection.UNPROTECTED, "no DRaaS server has protected this database yet", "threefold protect")
+            yield Finding(
+                "leader", Severity.CRITICAL, "no DRaaS server has protected this database yet", "threefold protect"
+            )
         else:
-            yield Reason(Protection.UNKNOWN, "unknown whether a DRaaS server runs: too few stores answer")
+            yield Finding("leader", Severity.UNKNOWN, "unknown whether a DRaaS server runs: too few stores answer")
         return
     waiting = ": commits wait until one runs" if _commits_need_leader(commits) else ""
     if leader.ended:
         text = f"the DRaaS server {leader.ended}{waiting}"
-        yield Reason(Protection.UNPROTECTED, text, "threefold protect", leader.age_s)
+        yield Finding("leader", Severity.CRITICAL, text, "threefold protect", since_s=leader.age_s)
         return
     if leader.state == "stopped":
         text = f"the DRaaS server was stopped{waiting}"
-        yield Reason(Protection.UNPROTECTED, text, "threefold protect", leader.age_s)
+        yield Finding("leader", Severity.CRITICAL, text, "threefold protect", since_s=leader.age_s)
     elif leader.age_s is None:
         text = "unknown whether the DRaaS server runs: its clock differs from the clock here"
-        yield Reason(Protection.UNKNOWN, text, "synchronise the clocks of both machines (NTP)")
+        yield Finding("leader", Severity.UNKNOWN, text, "synchronise the clocks of both machines (NTP)")
     elif leader.unasked and leader.age_s > LEADER_SILENT_S:
         text = "unknown whether the DRaaS server runs: it was idle, and is asked through the primary"
-        yield Reason(Protection.UNKNOWN, text, "threefold check", leader.age_s)
+        yield Finding("leader", Severity.UNKNOWN, text, "threefold check", since_s=leader.age_s)
     elif leader.age_s > LEADER_SILENT_S:
         text = f"the DRaaS server does not report{waiting}"
-        protection = Protection.UNPROTECTED if has_quorum else Protection.UNKNOWN
-        yield Reason(protection, text, "threefold protect", leader.age_s)
+        severity = Severity.CRITICAL if has_quorum else Severity.UNKNOWN
+        yield Finding("leader", severity, text, "threefold protect", since_s=leader.age_s)
     else:
-        yield from _of_state(leader, Protection.UNKNOWN if commits.problems is None else Protection.UNPROTECTED)
+        yield from _of_state(leader, Severity.UNKNOWN if commits.problems is None else Severity.CRITICAL)
 
 
 def _commits_need_leader(commits: Commits) -> bool:
@@ -252,7 +256,7 @@ def _commits_need_leader(commits: Commits) -> bool:
     return commits.problems is not None and all(each.effect in _HELD_BACK for each in commits.problems)
 
 
-def _of_state(leader: LeaderSeen, unconnected: Protection) -> Iterator[Reason]:
+def _of_state(leader: LeaderSeen, unconnected: Severity) -> Iterator[Finding]:
     """Yield the reason for a running leader that reports another state than streaming.
 
     ``unconnected`` is the rating for a leader without a connection to the primary.
@@ -260,38 +264,62 @@ def _of_state(leader: LeaderSeen, unconnected: Protection) -> Iterator[Reason]:
     why = f" ({leader.reason})" if leader.reason else ""
     match leader.state:
         case "waiting-for-stores":
-            yield Reason(Protection.UNPROTECTED, f"commits wait: too few stores answer{why}", "threefold store status")
+            yield Finding(
+                "stores", Severity.CRITICAL, f"commits wait: too few stores answer{why}", "threefold store status"
+            )
         case "spooling":
             text = f"commits are confirmed on the DRaaS server's own disk: too few stores answer{why}"
-            yield Reason(Protection.UNPROTECTED, text, "threefold store status")
+            yield Finding("spool", Severity.CRITICAL, text, "threefold store status")
         case "waiting-for-primary":
-            yield Reason(unconnected, f"the DRaaS server has no connection to the primary{why}")
+            yield Finding("leader", unconnected, f"the DRaaS server has no connection to the primary{why}")
         case "between-epochs":
-            protection = Protection.DEGRADED if leader.begins_epoch else Protection.UNPROTECTED
-            yield Reason(protection, "commits wait: the DRaaS server begins a new epoch", since_s=leader.age_s)
+            severity = Severity.WARNING if leader.begins_epoch else Severity.CRITICAL
+            yield Finding("leader", severity, "commits wait: the DRaaS server begins a new epoch", since_s=leader.age_s)
 
 
-def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iterator[Reason]:
+def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iterator[Finding]:
     """Yield the reasons that concern the stores: each faulty store, or that fewer than two take writes."""
     if leader is None or not leader.lives:  # nothing is written then: only whether a store answers is known
         for each in stores:
             if not each.answers:
-                yield Reason(Protection.DEGRADED, _describe_store_problem(each), "threefold store status", each.wrote_s)
+                yield Finding(
+                    f"store/{each.name}",
+                    Severity.WARNING,
+                    _describe_store_problem(each),
+                    "threefold store status",
+                    since_s=each.wrote_s,
+                )
         return
     amiss = [each for each in stores if not each.well]
     counted = sum(each.counts for each in stores)
     if counted >= QUORUM:
         for each in amiss:
-            yield Reason(Protection.DEGRADED, _describe_store_problem(each), "threefold store status", _since(each))
+            yield Finding(
+                f"store/{each.name}",
+                Severity.WARNING,
+                _describe_store_problem(each),
+                "threefold store status",
+                since_s=_since(each),
+            )
         if not amiss and len(stores) < STORES:
-            yield Reason(Protection.DEGRADED, "a store is being replaced: until then only two stores hold the log")
+            yield Finding(
+                "store-replacement",
+                Severity.WARNING,
+                "a store is being replaced: until then only two stores hold the log",
+            )
         return
     # The leader may reach stores that this process cannot reach: their current state is unknown then.
     reached = sum(each.takes_writes and each.state in _VOTING for each in stores)
-    protection = Protection.UNKNOWN if reached >= QUORUM else Protection.UNPROTECTED
-    lead = "" if protection is Protection.UNKNOWN else "commits wait: "
+    severity = Severity.UNKNOWN if reached >= QUORUM else Severity.CRITICAL
+    lead = "" if severity is Severity.UNKNOWN else "commits wait: "
     text = f"{lead}{counted} of {len(stores)} stores take writes, two are needed; {_list(amiss)}"
-    yield Reason(protection, text, "threefold store status", min((_since(each) or 0.0 for each in amiss), default=None))
+    yield Finding(
+        "stores",
+        severity,
+        text,
+        "threefold store status",
+        since_s=min((_since(each) or 0.0 for each in amiss), default=None),
+    )
 
 
 def _list(stores: Iterable[StoreSeen]) -> str:

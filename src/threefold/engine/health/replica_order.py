@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.engine.health.database_needs import UNKNOWN_ORDER, read_needs
-from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.postgres import hosts
 from threefold.postgres.host_choice import Host
 from threefold.postgres.sql import read_only_session
@@ -25,7 +25,7 @@ _STATE: Final = "SELECT concat(pg_postmaster_start_time(), ' ', max(oid), ' ', c
 _measured: dict[str, tuple[str, Sequence[Collation]]] = {}  # by address: `_STATE`, and the collations then
 
 
-async def of_nodes(dsn: str, session: str, timeout_s: float) -> dict[str, Reason | None]:
+async def of_nodes(dsn: str, session: str, timeout_s: float) -> dict[str, Finding | None]:
     """Compare how the hosts of ``dsn`` sort text, and return the result as an entry of a forecast.
 
     The result is empty unless at least two hosts answer. ``session`` is the application_name to connect with.
@@ -36,7 +36,7 @@ async def of_nodes(dsn: str, session: str, timeout_s: float) -> dict[str, Reason
     return {SUBJECT: disagreement(known)} if len(known) > 1 else {}
 
 
-def disagreement(nodes: Mapping[str, Sequence[Collation]]) -> Reason | None:
+def disagreement(nodes: Mapping[str, Sequence[Collation]]) -> Finding | None:
     """Return a warning about the first collation whose order differs between the nodes, or None. Pure."""
     orders: dict[Collation, dict[str, list[str]]] = {}
     for name, collations in nodes.items():
@@ -46,8 +46,9 @@ def disagreement(nodes: Mapping[str, Sequence[Collation]]) -> Reason | None:
     for definition, groups in orders.items():
         if len(groups) > 1:
             first, *others = (", ".join(names) for names in groups.values())
-            return Reason(
-                Protection.DEGRADED,
+            return Finding(
+                SUBJECT,
+                Severity.WARNING,
                 f"text is sorted by {definition.locale} differently on {first} than on {', '.join(others)}: a replica "
                 "with another order than the primary misses rows, and needs a REINDEX after its promotion",
                 "give all nodes the same operating system or image",

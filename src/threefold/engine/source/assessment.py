@@ -6,16 +6,18 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.engine.health.protection import Assessment, Protection, Reason
+from threefold.engine.health.protection import Assessment, state_of
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.continuity import WENT_BACK
 from threefold.engine.source.identity import OTHER_SYSTEM, OTHER_SYSTEM_HINT
 from threefold.engine.source.maintenance import problem_hint
 from threefold.engine.source.observation import CopyFacts
 from threefold.kernel.errors import Refused
+from threefold.kernel.finding import Finding, Severity, gravest_first
 
-WITHOUT_STORES: Final = Reason(
-    Protection.UNPROTECTED,
+WITHOUT_STORES: Final = Finding(
+    "source",
+    Severity.CRITICAL,
     "the copy's server does not wait for the stores, so it confirms changes that they lack",
     "see `threefold check`",
 )
@@ -25,7 +27,6 @@ RESTARTED: Final = "the copy's server has restarted, and lacks confirmed changes
 INTERRUPTED: Final = "the stream of changes was interrupted, and the slot may have skipped some"
 _RUN: Final = "threefold source run"
 _SEE_LOG: Final = "if this lasts, see the log of `threefold source run`"
-_GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED)
 _MAX_NAMED: Final = 3
 _COMPARISON_GRACE_S: Final = 3600.0
 
@@ -38,7 +39,7 @@ class CopyCondition:
     """
 
     facts: CopyFacts
-    faults: tuple[Reason, ...]
+    faults: tuple[Finding, ...]
 
     @property
     def promoted(self) -> bool:
@@ -46,7 +47,7 @@ class CopyCondition:
         return self.facts.state is not None and self.facts.state.promoted
 
     @property
-    def faults_of_copy(self) -> tuple[Reason, ...]:
+    def faults_of_copy(self) -> tuple[Finding, ...]:
         """Return the faults that concern the copy's own data, whether or not its server waits for the stores."""
         return tuple(each for each in self.faults if each != WITHOUT_STORES)
 
@@ -56,7 +57,7 @@ class CopyCondition:
 
         Returns None if that is unknown, or if the copy is incomplete.
         """
-        if any(each.protection is not Protection.DEGRADED for each in self.faults):
+        if any(each.severity is not Severity.WARNING for each in self.faults):
             return None
         return 0.0 if self.facts.synchronous else self.facts.lag_s
 
@@ -70,10 +71,9 @@ class CopyCondition:
         reasons = [*of_copy.reasons, *self.faults]
         if self.rpo_s is not None and not self.facts.synchronous:
             text = f"the source does not wait for the copy: its loss would now lose {self.rpo_s:.1f} s of changes"
-            reasons.append(Reason(Protection.DEGRADED, text))
-        reasons.sort(key=lambda each: _GRAVEST.index(each.protection))
+            reasons.append(Finding("source-lag", Severity.WARNING, text))
         protected = of_copy.protected and self.facts.synchronous and self.rpo_s is not None
-        return Assessment(reasons[0].protection if reasons else of_copy.protection, protected, tuple(reasons))
+        return Assessment(state_of(reasons) if reasons else of_copy.protection, protected, gravest_first(reasons))
 
 
 def promoted_refusal(config: SourceConfig) -> Refused:
@@ -86,13 +86,15 @@ def promoted_refusal(config: SourceConfig) -> Refused:
 
 def unknown(reason: str) -> CopyCondition:
     """Return the condition of a copy that could not be measured, with the reason as its only fault."""
-    fault = Reason(Protection.UNKNOWN, f"the state of the copy is unknown: {reason}", "threefold source check")
+    fault = Finding("source", Severity.UNKNOWN, f"the state of the copy is unknown: {reason}", "threefold source check")
     return CopyCondition(CopyFacts(error=reason), (fault,))
 
 
 def assess_copy(facts: CopyFacts, config: SourceConfig) -> CopyCondition:
     """Judge the measured facts: find each reason why the copy does not protect the source, or may not."""
-    losses = [Reason(Protection.UNPROTECTED, *each) for each in _losses(facts, config)] if facts.copy_answered else []
+    losses = (
+        [Finding("source", Severity.CRITICAL, *each) for each in _losses(facts, config)] if facts.copy_answered else []
+    )
     follows = facts.copy_answered and facts.state is not None and not (facts.state.promoted or facts.state.recovered)
     faults = [*losses, WITHOUT_STORES] if follows and not facts.waits_for_stores else [*losses]
     if facts.error:
@@ -100,7 +102,9 @@ def assess_copy(facts: CopyFacts, config: SourceConfig) -> CopyCondition:
     elif facts.streaming and facts.lag_s is None and not losses:
         faults += unknown("its lag is not measured yet").faults
     if (facts.compared_s or 0.0) > 2 * config.compare_every_s + _COMPARISON_GRACE_S:
-        faults.append(Reason(Protection.DEGRADED, "the comparison of the rows is overdue", "threefold source compare"))
+        faults.append(
+            Finding("source", Severity.WARNING, "the comparison of the rows is overdue", "threefold source compare")
+        )
     return CopyCondition(facts, tuple(faults))
 
 

@@ -48,7 +48,7 @@ async def check(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock
         theirs, ours = await source.row(_SERVER), await control.row(_SERVER)
         found = list(_of_servers(source, theirs, ours))
         if not await standbys.is_required(control, APPLICATION_NAME):
-            found.append(SourceFinding(WITHOUT_STORES.text, WITHOUT_STORES.hint, blocks=False))
+            found.append(SourceFinding(WITHOUT_STORES.text, WITHOUT_STORES.remedy, blocks=False))
         if theirs.major >= _MIN_MAJOR:
             tables = await catalog.tables(source, config)
             found += await Publication(source, config).gaps(tables)

@@ -12,7 +12,6 @@ from typing import Final
 from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from threefold.engine.health.protection import Protection
 from threefold.engine.source import catalog, sequences, state
 from threefold.engine.source.assessment import INTERRUPTED, RESTARTED, assess_copy
 from threefold.engine.source.config import SourceConfig
@@ -25,6 +24,7 @@ from threefold.engine.source.state import CopyState
 from threefold.engine.source.subscription import catch_up
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Refused
+from threefold.kernel.finding import Severity
 from threefold.kernel.sql_text import identifier
 
 _OBSERVE_TIMEOUT_S: Final = 30.0
@@ -106,7 +106,7 @@ async def _take_last_changes(config: SourceConfig, clock: Clock, found: CopyStat
     """
     condition = assess_copy(await observe(config, clock, _OBSERVE_TIMEOUT_S), config)
     for fault in condition.faults_of_copy:
-        if fault.protection is not Protection.DEGRADED:
+        if fault.severity is not Severity.WARNING:
             raise Refused(f"the copy is not ready: {fault.text}", hint="see `threefold source status`")
     if condition.facts.slot is None:
         raise Refused("the copy no longer follows the source", hint="see `threefold source status`")

@@ -14,10 +14,9 @@ from threefold.engine.health.protection import (
     Assessment,
     Commits,
     LeaderSeen,
-    Protection,
-    Reason,
     StoreSeen,
 )
+from threefold.kernel.finding import Finding, Severity
 
 _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
 
@@ -37,7 +36,7 @@ class Condition:
         return self.health.whole
 
     @property
-    def problem(self) -> Reason | None:
+    def problem(self) -> Finding | None:
         """Why commits are unprotected, or why that is unknown. Faults with an alert of their own are left out."""
         return None if self.health.commits.holds else self.health.commits.reasons[0]
 
@@ -81,25 +80,25 @@ def condition_of(
     return Condition(judge(core, around), {store.name: _store_problem(store) for store in stores})
 
 
-def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Reason | None:
+def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Finding | None:
     """Why the leader's status cannot be judged; None if it can."""
     if not feed.observes(now):
         text = "cannot read the DRaaS server's status from the stores"
-        return _reason(Protection.UNKNOWN, text, "threefold status", failure)
+        return _reason(Severity.UNKNOWN, text, "threefold status", failure)
     cause, status = failure if failure and failure.protects else None, feed.current(now)
     if feed.status is not None and feed.status.state == "stopped":
-        return _reason(Protection.UNPROTECTED, "the DRaaS server was stopped", "threefold protect", cause)
+        return _reason(Severity.CRITICAL, "the DRaaS server was stopped", "threefold protect", cause)
     if feed.is_silent(now):
-        return _reason(Protection.UNPROTECTED, "the DRaaS server does not report", "threefold protect", cause)
+        return _reason(Severity.CRITICAL, "the DRaaS server does not report", "threefold protect", cause)
     if status is None or _precedes_first_write(status):
         return _reason(
-            Protection.UNKNOWN, "the DRaaS server has not reported a measurement yet", "threefold status", cause
+            Severity.UNKNOWN, "the DRaaS server has not reported a measurement yet", "threefold status", cause
         )
     return None
 
 
-def _reason(protection: Protection, text: str, hint: str, cause: WorkFailure | None) -> Reason:
-    return Reason(protection, cause.text, cause.hint) if cause else Reason(protection, text, hint)
+def _reason(severity: Severity, text: str, hint: str, cause: WorkFailure | None) -> Finding:
+    return Finding("leader", severity, cause.text, cause.hint) if cause else Finding("leader", severity, text, hint)
 
 
 def _precedes_first_write(status: LeaderStatus) -> bool:

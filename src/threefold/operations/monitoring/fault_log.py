@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold.operations.monitoring.faults import Finding
+from threefold.kernel.finding import Finding
 
 _MAX_ENTRIES: Final = 200  # and the newest entry of each fault
 
@@ -51,11 +51,11 @@ class FaultLog:
 
     def add(self, finding: Finding, entry_id: str, at: float, sender: str, channels: tuple[str, ...]) -> None:
         """Record a change that happened ``at``. It follows the fault's previous entry even if the clocks differ."""
-        before = self.newest().get(finding.fault)
+        before = self.newest().get(finding.id)
         at = max(at, before.at + 0.001) if before else at
-        since = before.since if before and not finding.present else at
-        fault, text, hint = finding.fault, finding.text, finding.hint
-        self.merge([FaultEntry(entry_id, fault, finding.present, at, since, text, hint, sender, channels)])
+        since = before.since if before and not finding.is_fault else at
+        fault, text, hint = finding.id, finding.text, finding.remedy
+        self.merge([FaultEntry(entry_id, fault, finding.is_fault, at, since, text, hint, sender, channels)])
 
     def delivered(self, entry: FaultEntry, channel: str) -> None:
         self.merge([replace(entry, pending=tuple(name for name in entry.pending if name != channel))])

@@ -6,7 +6,6 @@ A fact that is unknown gives no finding, so it neither begins nor ends a fault. 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from datetime import datetime
 from math import isinf
 from typing import Final
@@ -16,8 +15,9 @@ from threefold.engine.health.agent_links import agent_command
 from threefold.engine.health.commit_wait import PrimaryState
 from threefold.engine.health.forecast import Forecast
 from threefold.engine.health.judgement import Setup, missing_guard
-from threefold.engine.health.protection import Commits, Protection, Reason
+from threefold.engine.health.protection import Commits
 from threefold.engine.snapshot.damaged_pages import KnownDamage
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import duration, exact_duration
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.stored_facts import Drills
@@ -32,23 +32,6 @@ _TASK_HINTS: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """The observation that one fault is present or absent, with the text for its message.
-
-    ``fault`` is its name. ``measured`` is false if the fault is that this process cannot observe the system. With
-    ``at_once``, its message does not wait for [alerts] delay.
-    """
-
-    fault: str
-    present: bool
-    text: str
-    hint: str = ""
-    measured: bool = True
-    min_delay_s: float = 0.0
-    at_once: bool = False
-
-
 def of_protection(condition: Condition, *, after_guard: bool = False) -> Finding:
     """Return the finding that says whether the database is protected.
 
@@ -57,23 +40,29 @@ def of_protection(condition: Condition, *, after_guard: bool = False) -> Finding
     """
     problem = condition.problem
     if problem is None:
-        return Finding("protection", False, "the database is protected again", at_once=after_guard)
-    measured = problem.protection is Protection.UNPROTECTED
+        return Finding("protection", Severity.OK, "the database is protected again", at_once=after_guard)
+    measured = problem.severity is Severity.CRITICAL
     commits, state = (
         condition.health.commits,
         "the database is not protected" if measured else "the protection is unknown",
     )
     text = f"{'nobody can save, and ' * commits.nobody_can_save}{state}: {problem.text}"
-    hint = "\n".join(filter(None, [problem.hint or "threefold status", commits.way_out]))
-    return Finding("protection", True, text, hint, measured)
+    hint = "\n".join(filter(None, [problem.remedy or "threefold status", commits.way_out]))
+    return Finding("protection", problem.severity, text, hint)
 
 
-def of_standing(reason: Reason | None, host: str) -> Finding:
+def of_standing(reason: Finding | None, host: str) -> Finding:
     """Return the finding that the primary of ``host`` is a copy or replaced, or without a ``reason`` that it is not."""
     fault = f"not-production/{host}"
     if reason is None:
-        return Finding(fault, False, f"the database at {host} is production now")
-    return Finding(fault, True, f"the database at {host} is not production: {reason.text}", reason.hint, at_once=True)
+        return Finding(fault, Severity.OK, f"the database at {host} is production now")
+    return Finding(
+        fault,
+        Severity.CRITICAL,
+        f"the database at {host} is not production: {reason.text}",
+        reason.remedy,
+        at_once=True,
+    )
 
 
 def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Finding:
@@ -86,32 +75,35 @@ def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Findi
     else:
         text = f"nobody can save: {subject} has ended, and commits wait until it runs again"
     fault = "protection" if is_server else f"files-agent/{standby}"
-    return Finding(fault, True, text, f"start it again: {start}\n{setup.way_out}")
+    return Finding(fault, Severity.CRITICAL, text, f"start it again: {start}\n{setup.way_out}")
 
 
 def of_forecast(forecast: Forecast) -> Iterator[Finding]:
     for subject, reason in forecast.items():
         ended = f"the warning about the {subject.replace('/', ' of ')} no longer applies"
-        yield Finding(subject, reason is not None, reason.text if reason else ended, reason.hint if reason else "")
+        yield reason or Finding(subject, Severity.OK, ended)
 
 
 def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
     """A limit on the wait that no guard would keep."""
     if (reason := missing_guard(commits, setup)) is not None:
-        yield Finding("guard-absent", True, reason.text, reason.hint, min_delay_s=_GUARD_GRACE_S)
+        yield Finding("guard-absent", Severity.WARNING, reason.text, reason.remedy, min_delay_s=_GUARD_GRACE_S)
     elif commits.guard is not None:
-        yield Finding("guard-absent", False, "the wait of commits is as the settings say")
+        yield Finding("guard-absent", Severity.OK, "the wait of commits is as the settings say")
 
 
-def reasons_of(findings: Iterable[Finding]) -> list[Reason]:
+def reasons_of(findings: Iterable[Finding]) -> list[Finding]:
     """The faults that are present, as reasons that degrade the protection."""
-    return [Reason(Protection.DEGRADED, each.text, each.hint) for each in findings if each.present]
+    return [each for each in findings if each.is_fault]
 
 
-def damage_reasons(damage: KnownDamage | None, now: datetime) -> list[Reason]:
+def damage_reasons(damage: KnownDamage | None, now: datetime) -> list[Finding]:
     """The damaged pages that snapshots have found on the primary or the standby."""
     ages = ((each, now - datetime.fromisoformat(each.since)) for each in (damage.servers if damage else ()))
-    return [Reason(Protection.DEGRADED, each.text, each.hint, max(age.total_seconds(), 0)) for each, age in ages]
+    return [
+        Finding("damaged-pages", Severity.WARNING, each.text, each.hint, since_s=max(age.total_seconds(), 0))
+        for each, age in ages
+    ]
 
 
 def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Finding]:
@@ -120,12 +112,14 @@ def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Find
         return
     for name, problem in problems.items():
         if problem:
-            yield Finding(_STORE + name, True, f"store {name} is unavailable: {problem}", "threefold store status")
+            yield Finding(
+                _STORE + name, Severity.WARNING, f"store {name} is unavailable: {problem}", "threefold store status"
+            )
         else:
-            yield Finding(_STORE + name, False, f"store {name} is available again")
+            yield Finding(_STORE + name, Severity.OK, f"store {name} is available again")
     for fault in open_faults:
         if fault.startswith(_STORE) and (name := fault.removeprefix(_STORE)) not in problems:
-            yield Finding(fault, False, f"store {name} is no longer one of the system's stores")
+            yield Finding(fault, Severity.OK, f"store {name} is no longer one of the system's stores")
 
 
 def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]) -> Iterator[Finding]:
@@ -133,15 +127,17 @@ def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]
     for task, age in ages_s.items():
         limit, hint = max_ages_s[task], _TASK_HINTS[task]
         if not limit:
-            yield Finding(task, False, f"the age of the newest {task} is no longer checked")
+            yield Finding(task, Severity.OK, f"the age of the newest {task} is no longer checked")
         elif age is None:
             continue
         elif isinf(age):
-            yield Finding(task, True, f"no {task} is recorded", hint, min_delay_s=min(limit, _FIRST_TASK_GRACE_S))
+            yield Finding(
+                task, Severity.WARNING, f"no {task} is recorded", hint, min_delay_s=min(limit, _FIRST_TASK_GRACE_S)
+            )
         elif age > limit:
-            yield Finding(task, True, f"a {task} is overdue: the newest is {duration(age)} old", hint)
+            yield Finding(task, Severity.WARNING, f"a {task} is overdue: the newest is {duration(age)} old", hint)
         else:
-            yield Finding(task, False, f"the newest {task} is {duration(age)} old")
+            yield Finding(task, Severity.OK, f"the newest {task} is {duration(age)} old")
 
 
 def of_failed_drill(drills: Drills | None) -> Iterator[Finding]:
@@ -150,9 +146,9 @@ def of_failed_drill(drills: Drills | None) -> Iterator[Finding]:
         return
     if failed := drills.history.failed:
         text = f"a drill failed: report {failed.number} of {failed.began:%Y-%m-%d}, at step {failed.failure}"
-        yield Finding("drill-failed", True, text, "correct the cause, then: threefold drill run")
+        yield Finding("drill-failed", Severity.WARNING, text, "correct the cause, then: threefold drill run")
     else:
-        yield Finding("drill-failed", False, "the newest drill passed")
+        yield Finding("drill-failed", Severity.OK, "the newest drill passed")
 
 
 def of_damage(damage: KnownDamage | None) -> Iterator[Finding]:
@@ -160,9 +156,11 @@ def of_damage(damage: KnownDamage | None) -> Iterator[Finding]:
     if damage is None:
         return
     if damage.servers:
-        yield Finding("damaged-pages", True, "; ".join(each.text for each in damage.servers), damage.servers[0].hint)
+        yield Finding(
+            "damaged-pages", Severity.WARNING, "; ".join(each.text for each in damage.servers), damage.servers[0].hint
+        )
     else:
-        yield Finding("damaged-pages", False, "the newest snapshot found no damaged page")
+        yield Finding("damaged-pages", Severity.OK, "the newest snapshot found no damaged page")
 
 
 def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:
@@ -171,9 +169,11 @@ def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:
         return
     if 0 < limit_s < age_s:
         text = f"automatic fail-over is paused: an upgrade of PostgreSQL began {duration(age_s)} ago"
-        yield Finding("upgrade", True, text, "threefold upgrade check")
+        yield Finding("upgrade", Severity.WARNING, text, "threefold upgrade check")
     else:
-        yield Finding("upgrade", False, f"the upgrade of PostgreSQL is {'no longer overdue' if age_s else 'finished'}")
+        yield Finding(
+            "upgrade", Severity.OK, f"the upgrade of PostgreSQL is {'no longer overdue' if age_s else 'finished'}"
+        )
 
 
 class Debouncer:
@@ -184,8 +184,8 @@ class Debouncer:
 
     def lasting(self, findings: Iterable[Finding], now: float, delay_s: float) -> dict[Finding, float]:
         """Record the current findings. Returns those that have lasted for the delay, with their start."""
-        starts = {each: self._since.get((each.fault, each.present), now) for each in findings}
-        self._since = {(each.fault, each.present): start for each, start in starts.items()}
+        starts = {each: self._since.get((each.id, each.is_fault), now) for each in findings}
+        self._since = {(each.id, each.is_fault): start for each, start in starts.items()}
         return {
             each: start
             for each, start in starts.items()

@@ -8,12 +8,20 @@ from math import inf
 from typing import Final
 
 from threefold.engine.health.files_beacon import FilesProblemKind, find_agent
-from threefold.engine.health.files_condition import BeaconSeen, Cause, SetCondition, WantedSet, assess_files
-from threefold.engine.health.protection import Commits, Reason
+from threefold.engine.health.files_condition import (
+    BeaconSeen,
+    Cause,
+    SetCondition,
+    WantedSet,
+    agent_id,
+    assess_files,
+    fault_id,
+)
+from threefold.engine.health.protection import Commits
 from threefold.kernel.clock import Clock
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.words import exact_duration
-from threefold.operations.monitoring.faults import Finding
 from threefold.operations.monitoring.slow_facts import Cached
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
@@ -75,18 +83,17 @@ class FilesFaults:
         conditions = self.conditions(commits)
         for standby, each in {each.wanted.standby: each for each in conditions}.items():
             if absent := each.faults.get(Cause.NO_AGENT):
-                yield Finding(f"files-agent/{standby}", True, absent.text, absent.hint)
+                yield absent
             elif each.runs:
-                yield Finding(f"files-agent/{standby}", False, f"the files agent {standby} runs again")
+                yield Finding(agent_id(standby), Severity.OK, f"the files agent {standby} runs again")
         for each in conditions:
             name = each.wanted.name
             for kind, reason in self._faults(each).items():
-                text, hint = (reason.text, reason.hint) if reason else (f"files {name}: {_ENDED[kind]}", "")
-                yield Finding(f"files/{name}/{kind}", reason is not None, text, hint)
+                yield reason or Finding(fault_id(name, kind), Severity.OK, f"files {name}: {_ENDED[kind]}")
         known = {f"files-agent/{each.standby}" for each in self.sets} | {f"files/{each.name}" for each in self.sets}
         for fault in open_faults:
             if fault.startswith("files") and (subject := "/".join(fault.split("/")[:2])) not in known:
-                yield Finding(fault, False, f"{subject.partition('/')[2]} is no longer in [[files]]")
+                yield Finding(fault, Severity.OK, f"{subject.partition('/')[2]} is no longer in [[files]]")
 
     def samples(self, commits: Commits) -> Iterator[Sample]:
         conditions = self.conditions(commits)
@@ -114,7 +121,7 @@ class FilesFaults:
     def _seen(self) -> dict[str, BeaconSeen]:
         return {name: seen for name, cached in self._beacons.items() if (seen := cached.value)}
 
-    def _faults(self, condition: SetCondition) -> dict[str, Reason | None]:
+    def _faults(self, condition: SetCondition) -> dict[str, Finding | None]:
         """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""
         found = {kind: condition.faults.get(kind) for kind in _ENDED} | {_LAG: self._lag(condition)}
         if self._clock.monotonic() - self._open_since.get(condition.wanted.name, -inf) < _OPEN_S:
@@ -122,7 +129,7 @@ class FilesFaults:
         complete = condition.status is not None and Cause.STARTING not in condition.faults
         return {kind: reason for kind, reason in found.items() if reason or complete}
 
-    def _lag(self, condition: SetCondition) -> Reason | None:
+    def _lag(self, condition: SetCondition) -> Finding | None:
         now, faults = self._clock.monotonic(), condition.faults
         causes = [
             faults[kind] for kind in (Cause.PENDING, Cause.STARTING, Cause.FOLLOWS, Cause.NOT_AWAITED) if kind in faults
@@ -131,4 +138,6 @@ class FilesFaults:
         if not causes or not 0 < self._max_lag_s < max(condition.rpo_s or 0.0, causes[0].since_s or 0.0, starting_s):
             return None
         text = f"{causes[0].text}; the lag exceeds {exact_duration(self._max_lag_s)}"
-        return Reason(causes[0].protection, text, "see the log of `threefold files run`")
+        return Finding(
+            fault_id(condition.wanted.name, _LAG), causes[0].severity, text, "see the log of `threefold files run`"
+        )

@@ -11,8 +11,8 @@ from threefold.engine.health.applications import Application
 from threefold.engine.health.left_out import ELSEWHERE, KEYS, SET, Coverage, LeftOut, RowsElsewhere
 from threefold.engine.health.recognition import recognise
 from threefold.kernel.clock import Clock
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.start_order import after_starts
-from threefold.operations.monitoring.faults import Finding
 from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, Cached
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.storage.files.set_stores import stored_sets
@@ -62,13 +62,13 @@ class LeftOutWatch:
     def findings(self, open_faults: Iterable[str]) -> Iterator[Finding]:
         """Report each gap. A fault ends only if the gap is known to be gone."""
         present = {f"{_PREFIX}{each.kind}/{each.subject}": each for each in self.found if not each.accepted}
-        yield from (Finding(fault, True, each.text, each.hint) for fault, each in present.items())
+        yield from (Finding(fault, Severity.WARNING, each.text, each.hint) for fault, each in present.items())
         known = {SET: self._sets.value, KEYS: self._of_applications.value, ELSEWHERE: self._of_applications.value}
         for fault in open_faults:
             kind, _, subject = fault.removeprefix(_PREFIX).partition("/")
             is_known = known.get(kind) is not None and f"{kind}:{subject}" not in self._unknown
             if fault.startswith(_PREFIX) and fault not in present and is_known:
-                yield Finding(fault, False, f"the warning about {_ENDED[kind].format(subject)} no longer applies")
+                yield Finding(fault, Severity.OK, f"the warning about {_ENDED[kind].format(subject)} no longer applies")
 
     async def look(self, dsn: str) -> tuple[LeftOut, ...]:
         """Find the gaps of the applications. A database that cannot be read now keeps those that it had."""

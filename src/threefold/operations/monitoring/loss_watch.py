@@ -12,9 +12,9 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.loss import Loss, LossState, amount, describe, period, places, remedy
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.report import Report
-from threefold.operations.monitoring.faults import Finding
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.storage.quorum.history import EarlierPart
 
@@ -87,9 +87,9 @@ class LossWatch:
                 fault = f"{kind}/{loss.id}"
                 if loss.state is state:
                     delay_s = _COUNT_GRACE_S if state is LossState.UNKNOWN else 0.0
-                    yield Finding(fault, True, describe(loss), remedy(loss), min_delay_s=delay_s)
+                    yield Finding(fault, Severity.CRITICAL, describe(loss), remedy(loss), min_delay_s=delay_s)
                 elif fault in begun and loss.state is not LossState.UNKNOWN:
-                    yield Finding(fault, False, _outcome(loss))
+                    yield Finding(fault, Severity.OK, _outcome(loss))
 
     async def _refresh(self, stored: StoredLosses, leader: LeaderStatus) -> None:
         earlier = self._earlier if leader.part == self._part else await stored.parts_before(leader)

@@ -13,11 +13,11 @@ from math import inf
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.report import Report
 from threefold.operations.monitoring.channels import Channel, deliver
 from threefold.operations.monitoring.fault_beacons import SenderLock, read_entries, write_entries
 from threefold.operations.monitoring.fault_log import FaultLog
-from threefold.operations.monitoring.faults import Finding
 from threefold.operations.monitoring.messages import fault_message
 from threefold.operations.monitoring.stored_facts import StoreAccess
 
@@ -63,7 +63,7 @@ class Notifier:
 
     async def announce(self, finding: Finding) -> None:
         """Send a message at once, without the sender's lock: for news that only this process has. It can repeat one."""
-        if self.channels and finding.present != (finding.fault in self.log.open_faults()):
+        if self.channels and finding.is_fault != (finding.id in self.log.open_faults()):
             self.log.add(
                 finding, self._clock.new_id(), self._clock.now().timestamp(), self._sender, tuple(self.channels)
             )
@@ -114,14 +114,14 @@ class Notifier:
         return [
             finding
             for finding, start in self._findings.items()
-            if finding.present != (finding.fault in open_faults)
-            and (finding.measured or self._announced.get(finding.fault) != start)
-            and (start > (read_at := self._foreign_at.get(finding.fault, -inf)) or now - read_at >= _OBSERVATION_LAG_S)
+            if finding.is_fault != (finding.id in open_faults)
+            and (finding.severity is not Severity.UNKNOWN or self._announced.get(finding.id) != start)
+            and (start > (read_at := self._foreign_at.get(finding.id, -inf)) or now - read_at >= _OBSERVATION_LAG_S)
         ]
 
     def _mark_announced(self) -> None:
         open_faults = self.log.open_faults()
-        self._announced |= {each.fault: start for each, start in self._findings.items() if each.fault in open_faults}
+        self._announced |= {each.id: start for each, start in self._findings.items() if each.id in open_faults}
 
     async def _read(self) -> None:
         if self.access is None:

@@ -11,14 +11,14 @@ from typing import Final
 
 from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
 from threefold.kernel.errors import ThreefoldError
-from threefold.operations.monitoring.faults import Finding
+from threefold.kernel.finding import Finding, Severity
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.postgres.sql import read_only_session
 
 _MAX_INTERVAL_S: Final = 20.0
 _MAX_BEACON_AGE_S: Final = 5 * SILENCE_S  # by the clocks of two machines
 _MAX_ARCHIVE_WAIT_S: Final = 300
-_ARCHIVES: Final = Finding("archiver", False, "the primary's archiver no longer fails")
+_ARCHIVES: Final = Finding("archiver", Severity.OK, "the primary's archiver no longer fails")
 _ARCHIVER: Final = """
 SELECT current_setting('archive_mode') <> 'off' AND NOT pg_is_in_recovery() AS archives, last_failed_wal,
        coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false) AS failed,
@@ -38,15 +38,17 @@ def of_standbys(agents: Mapping[str, AgentStatus], now: datetime, *, active: str
     for site, agent in agents.items():
         fault, age_s = f"standby/{site}", (now - datetime.fromisoformat(agent.at)).total_seconds()
         if site == active or (agent.role == "switching" and age_s < _MAX_BEACON_AGE_S):
-            yield Finding(fault, False, f"{site} is the active site, or is taking over")
+            yield Finding(fault, Severity.OK, f"{site} is the active site, or is taking over")
         elif agent.role == "stopped" or age_s >= _MAX_BEACON_AGE_S:
             text = f"no agent maintains a standby at {site}"
-            yield Finding(fault, site == warm, text, f"threefold standby --site {site}")
+            yield Finding(
+                fault, Severity.WARNING if site == warm else Severity.OK, text, f"threefold standby --site {site}"
+            )
         elif agent.copy_ready or agent.role == "active":
-            yield Finding(fault, False, f"the standby at {site} replays again")
+            yield Finding(fault, Severity.OK, f"the standby at {site} replays again")
         else:
             text = f"the standby at {site} cannot take over: {agent.copy_why or 'it is being prepared'}"
-            yield Finding(fault, True, text, str(agent.position.get("hint") or "see the log of its agent"))
+            yield Finding(fault, Severity.WARNING, text, str(agent.position.get("hint") or "see the log of its agent"))
         if "machine" in agent.position or site == active:
             yield _of_machine(site, () if site == active else agent.position["machine"])
 
@@ -54,9 +56,9 @@ def of_standbys(agents: Mapping[str, AgentStatus], now: datetime, *, active: str
 def _of_machine(site: str, faults: Sequence[str]) -> Finding:
     """The standby's machine lacks what the primary needs, or sorts differently (standby/machine_fit.py)."""
     if not faults:
-        return Finding(f"standby-machine/{site}", False, f"the machine at {site} can run the database as it is")
+        return Finding(f"standby-machine/{site}", Severity.OK, f"the machine at {site} can run the database as it is")
     hint = f"give {site} the primary's operating system and packages, then restart its agent and its PostgreSQL"
-    return Finding(f"standby-machine/{site}", True, f"at the standby {site}, {'; '.join(faults)}", hint)
+    return Finding(f"standby-machine/{site}", Severity.WARNING, f"at the standby {site}, {'; '.join(faults)}", hint)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +87,7 @@ async def ask_archiver(dsn: str, timeout_s: float) -> Archiver:
         return Archiver([_ARCHIVES], idle=not files)
     text = f"the primary cannot archive its WAL, so pg_wal grows: {why}"
     hint = "PostgreSQL's log has the error; correct archive_command or its folder"
-    return Archiver([Finding("archiver", True, text, hint)])
+    return Archiver([Finding("archiver", Severity.WARNING, text, hint)])
 
 
 class SiteFaults:
@@ -124,7 +126,7 @@ class SiteFaults:
                 with suppress(ThreefoldError):
                     findings = [] if site is None else await self._measure(site, access, idle_since(), archives())
                 # One measurement may fall into a restart.
-                self.findings = [replace(each, min_delay_s=1.5 * self._interval_s * each.present) for each in findings]
+                self.findings = [replace(each, min_delay_s=1.5 * self._interval_s * each.is_fault) for each in findings]
                 await access.clock.sleep(self._interval_s)
         finally:
             self.findings = []

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
-from threefold.engine.health.protection import Protection, Reason
 from threefold.kernel.clock import Clock
-from threefold.operations.monitoring.faults import Finding
+from threefold.kernel.finding import Finding, Severity
 
 if TYPE_CHECKING:  # loaded only with [source]
     from threefold.engine.source.assessment import CopyCondition
@@ -38,9 +37,9 @@ class SourceFault:
         finally:
             self.findings, self.copy = [], None
 
-    def _finding(self, faults: tuple[Reason, ...]) -> Finding:
+    def _finding(self, faults: tuple[Finding, ...]) -> Finding:
         if not faults:
-            return Finding(_FAULT, False, "the copy of the managed database has no fault any more")
-        text, measured = f"managed database: {faults[0].text}", faults[0].protection is not Protection.UNKNOWN
+            return Finding(_FAULT, Severity.OK, "the copy of the managed database has no fault any more")
+        text, remedy = f"managed database: {faults[0].text}", faults[0].remedy or "threefold source status"
         # A single measurement may fall into an ordinary migration.
-        return Finding(_FAULT, True, text, faults[0].hint or "threefold source status", measured, 2 * self._interval_s)
+        return Finding(_FAULT, faults[0].severity, text, remedy, min_delay_s=2 * self._interval_s)

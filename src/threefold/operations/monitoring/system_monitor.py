@@ -23,6 +23,7 @@ from threefold.engine.health.wake_up import may_wake, request_wake_up
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.finding import Finding
 from threefold.kernel.metrics import Sample
 from threefold.kernel.report import Report
 from threefold.kernel.start_order import after_starts
@@ -194,7 +195,7 @@ class SystemMonitor:
         snapshots = self._facts.snapshots.value
         return self._leads() and self._evaluate().assessment.holds and (snapshots is None or bool(snapshots.times))
 
-    def _findings(self, condition: Condition) -> Iterator[faults.Finding]:
+    def _findings(self, condition: Condition) -> Iterator[Finding]:
         self._was_not_production |= self.feed.not_production is not None
         if self._was_not_production:  # production can have a clone's host name, and must not end the clone's fault
             yield faults.of_standing(self.feed.not_production, socket.gethostname())

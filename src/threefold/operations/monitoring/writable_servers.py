@@ -9,8 +9,8 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.metrics import Metric, Sample
-from threefold.operations.monitoring.faults import Finding
 from threefold.postgres.host_choice import HostState, Role, conflict, writable
 from threefold.postgres.hosts import SURVEY_S, HostWatch, has_several
 
@@ -61,6 +61,6 @@ class WritableServers:
 
     def findings(self) -> Iterator[Finding]:
         if several := conflict(self.hosts):
-            yield Finding(_FAULT, True, several.message, several.hint)
+            yield Finding(_FAULT, Severity.CRITICAL, several.message, several.hint)
         elif found := writable(self.hosts):
-            yield Finding(_FAULT, False, f"of the servers that answer, only {found[0].host.name} accepts writes")
+            yield Finding(_FAULT, Severity.OK, f"of the servers that answer, only {found[0].host.name} accepts writes")

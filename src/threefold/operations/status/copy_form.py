@@ -13,7 +13,7 @@ def copy_json(condition: CopyCondition) -> dict[str, Any]:
     facts = condition.facts
     return {
         "state": copy_state(condition),
-        "reasons": [{"text": each.text, "hint": each.hint} for each in condition.faults],
+        "reasons": [{"text": each.text, "hint": each.remedy} for each in condition.faults],
         "synchronous": facts.synchronous,
         "rpo_seconds": condition.rpo_s,
         "lag_seconds": facts.lag_s,
@@ -35,5 +35,5 @@ def time_of(seconds: float | None) -> datetime | None:
 
 def copy_state(condition: CopyCondition) -> str:
     if condition.faults:
-        return condition.faults[0].protection.value
+        return state_of(condition.faults).value
     return "promoted" if condition.promoted else "following"

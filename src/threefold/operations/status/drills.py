@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
+from threefold.kernel.finding import Finding
 from threefold.operations.drill.reports.schedule import DrillSchedule, Due, History
-from threefold.operations.monitoring.faults import Finding, of_failed_drill, of_tasks
+from threefold.operations.monitoring.faults import of_failed_drill, of_tasks
 from threefold.operations.monitoring.stored_facts import Drills
 
 
@@ -23,4 +24,4 @@ def drill_status(drills: Drills, schedule: DrillSchedule, now: datetime) -> Dril
     history = drills.history
     overdue = of_tasks({"drill": now.timestamp() - drills.proven}, {"drill": schedule.max_age_s(drills.proven_at, now)})
     findings = (*of_failed_drill(drills), *overdue) if history.passed or history.attempts or schedule.next_due else ()
-    return DrillStatus(history, schedule.due(history, now), tuple(each for each in findings if each.present))
+    return DrillStatus(history, schedule.due(history, now), tuple(each for each in findings if each.is_fault))

@@ -29,6 +29,6 @@ def set_json(condition: SetCondition) -> dict[str, Any]:
         **{name: status.get(name, ()) for name in ("accepted", "notes")},
         "restore": condition.restore and asdict(condition.restore),
         "reasons": [
-            {"kind": str(kind), "text": each.text, "hint": each.hint} for kind, each in condition.faults.items()
+            {"kind": str(kind), "text": each.text, "hint": each.remedy} for kind, each in condition.faults.items()
         ],
     }

@@ -10,7 +10,7 @@ from typing import Any
 from threefold.engine.failover.states import SystemState, state_after
 from threefold.engine.failover.switching.steps import Switch, Switches
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.protection import Assessment, Protection
+from threefold.engine.health.protection import Assessment, Protection, state_of
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.json_value import json_value
 from threefold.operations.drill.reports.schedule import day_of
@@ -77,9 +77,9 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
         "way_out": assessment.way_out,
         "reasons": [
             {
-                "protection": reason.protection.value,
+                "protection": state_of([reason]).value,
                 "text": reason.text,
-                "hint": reason.hint,
+                "hint": reason.remedy,
                 "since": None if reason.since_s is None else status.at - timedelta(seconds=reason.since_s),
             }
             for reason in assessment.reasons
@@ -178,7 +178,7 @@ def _drill_facts(drills: DrillStatus) -> dict[str, Any]:
         "last_passed": passed and passed.began_at,
         "deviations": passed and passed.deviations,
         "next_due": day_of(drills.due.next_due),
-        "overdue": any(each.fault == "drill" for each in drills.faults),
+        "overdue": any(each.id == "drill" for each in drills.faults),
         "failed": drills.history.failed is not None,
     }
 

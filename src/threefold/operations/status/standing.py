@@ -6,9 +6,9 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from threefold.engine.health.loss import LossCount, amount, period, places
-from threefold.engine.health.protection import Protection, Reason
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.standing import Standing
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.time_text import iso
 
 
@@ -21,22 +21,24 @@ class StandingSeen:
     """
 
     standing: Standing | None = None
-    reasons: tuple[Reason, ...] = ()
+    reasons: tuple[Finding, ...] = ()
     only_here: LossCount | None = None
     open_fork: OpenFork | None = None
     fork_hint: str = ""
 
 
-def only_here_reason(count: LossCount | None) -> Reason:
+def only_here_reason(count: LossCount | None) -> Finding:
     """Say which commits exist only on a replaced primary. ``count`` is None if they cannot be counted."""
     hint = "copy what you need to production: rows, for example with pg_dump, and the files of that time"
     if count is None or not (count.transactions or count.exact):
-        return Reason(Protection.UNPROTECTED, "commits may exist only here: they cannot be counted from its WAL", hint)
+        return Finding(
+            "only-here", Severity.CRITICAL, "commits may exist only here: they cannot be counted from its WAL", hint
+        )
     if not count.transactions:
-        return Reason(Protection.UNPROTECTED, "the stores have every commit of this primary")
+        return Finding("only-here", Severity.CRITICAL, "the stores have every commit of this primary")
     subject = f"{amount(count)} {'transaction exists' if count.transactions == 1 else 'transactions exist'}"
     text = f"{subject} only here: written {period(count)}, in {places(count)}; this includes any that never returned"
-    return Reason(Protection.UNPROTECTED, text, hint)
+    return Finding("only-here", Severity.CRITICAL, text, hint)
 
 
 def open_fork_text(fork: OpenFork) -> str:
@@ -47,13 +49,13 @@ def open_fork_text(fork: OpenFork) -> str:
     )
 
 
-def original_reason(fork: OpenFork) -> Reason:
+def original_reason(fork: OpenFork) -> Finding:
     """Tell the administrator of a copy with an open fork that this may be the real production."""
     text = (
         f"this may be the original: both servers were started from the same disk of {iso(fork.parted_at)}, and the "
         "other one was first. What is saved here since then exists only here"
     )
-    return Reason(Protection.UNPROTECTED, text, "if people work here, make it production")
+    return Finding("open-fork", Severity.CRITICAL, text, "if people work here, make it production")
 
 
 def standing_json(seen: StandingSeen) -> dict[str, Any]:

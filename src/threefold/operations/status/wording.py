@@ -11,8 +11,9 @@ from typing import Final
 
 from threefold.engine.health.beacon import StoreLine
 from threefold.engine.health.files_condition import Cause, SetCondition, describe_left
-from threefold.engine.health.protection import Assessment, Protection, Reason, StoreSeen
+from threefold.engine.health.protection import Assessment, Protection, StoreSeen
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding
 from threefold.kernel.words import duration, moment, plural, size
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.wording import reservation
@@ -83,7 +84,7 @@ def headline(status: ProtectionStatus) -> Headline:
     holds = state is Protection.DEGRADED and assessment.protected
     text = f"{PROTECTED_TEXT}, but " if holds and not status.applications and not status.has_open_loss else ""
     alarm, began = "Nobody can save" * assessment.nobody_can_save, since(first, status.at)
-    return Headline(state.value, TONES[state], text + first.text, began, first.hint, alarm, assessment.way_out)
+    return Headline(state.value, TONES[state], text + first.text, began, first.remedy, alarm, assessment.way_out)
 
 
 def state_text(assessment: Assessment) -> str:
@@ -129,12 +130,12 @@ def site_name(status: ProtectionStatus) -> str:
     return active.site if active and active.switch else status.site
 
 
-def with_start(reason: Reason, now: datetime) -> str:
+def with_start(reason: Finding, now: datetime) -> str:
     start = since(reason, now)
     return f"{reason.text} (since {start})" if start else reason.text
 
 
-def since(reason: Reason, now: datetime) -> str:
+def since(reason: Finding, now: datetime) -> str:
     if reason.since_s is None:
         return ""
     at = now - timedelta(seconds=reason.since_s)
@@ -214,7 +215,10 @@ def drill_lines(drills: DrillStatus) -> list[Line]:
     """The last line has the hint."""
     if drills.faults:
         *first, last = (each.text[:1].upper() + each.text[1:] for each in drills.faults)
-        return [*(Line(Tone.WARNING, lead=each) for each in first), Line(Tone.WARNING, "", last, drills.faults[0].hint)]
+        return [
+            *(Line(Tone.WARNING, lead=each) for each in first),
+            Line(Tone.WARNING, "", last, drills.faults[0].remedy),
+        ]
     if (passed := drills.history.passed) is None:
         return [Line(Tone.UNKNOWN, "No drill has passed yet. To prove the recovery: threefold drill run")]
     return [Line(Tone.GOOD, f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}")]

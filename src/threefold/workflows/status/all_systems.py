@@ -9,9 +9,10 @@ from typing import Final
 
 from threefold.assembly.settings.system_files import load_system
 from threefold.engine.failover.switching.steps import Switches
-from threefold.engine.health.protection import GRAVEST, Assessment, Protection, Reason
+from threefold.engine.health.protection import GRAVEST, Assessment, Protection
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.storage.stores.clients import shared_clients
@@ -40,5 +41,5 @@ async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list
 
 def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
     """The status of a system that cannot be measured."""
-    unknown = Assessment(Protection.UNKNOWN, False, (Reason(Protection.UNKNOWN, error.message, error.hint),))
+    unknown = Assessment(Protection.UNKNOWN, False, (Finding("status", Severity.UNKNOWN, error.message, error.hint),))
     return ProtectionStatus(name, "", SystemClock().now(), unknown, Sites(None, Switches(), {}, {}, error.message))

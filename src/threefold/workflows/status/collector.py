@@ -33,7 +33,7 @@ from threefold.engine.health.files_condition import BeaconSeen, SetCondition, as
 from threefold.engine.health.forecast import Forecast, for_observer
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.loss import Loss
-from threefold.engine.health.protection import Commits, LeaderSeen, Protection, Reason
+from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.engine.production.standing import Role, Standing
 from threefold.engine.production.stored_fork import StoredFork
@@ -41,10 +41,11 @@ from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.run_queue import run_queue_wait_s
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
-from threefold.operations.monitoring.faults import Finding, damage_reasons, reasons_of
+from threefold.operations.monitoring.faults import damage_reasons, reasons_of
 from threefold.operations.monitoring.site_faults import ask_archiver, of_standbys
 from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts
@@ -399,7 +400,7 @@ class _Queries:
             return None
         return drill_status(drills, schedule_of(self._settings), parts.clock.now()) if drills else None
 
-    async def _held_back(self, dsn: str) -> Reason | None:
+    async def _held_back(self, dsn: str) -> Finding | None:
         """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
         from threefold.engine.check.log_check import held_back  # noqa: PLC0415 - only without a leader
 
@@ -407,7 +408,7 @@ class _Queries:
         gate = partial(parts.registry.gate, takes_over=True)
         read = partial(held_back, parts.stores, parts.keyring, parts.clock, primary, parts.membership, gate)
         error = await self._memory.recent.get("held back", read)
-        return Reason(Protection.UNPROTECTED, error.message, error.hint) if error else None
+        return Finding("leader", Severity.CRITICAL, error.message, error.hint) if error else None
 
     async def _count_snapshots(self) -> int | None:
         stores = self._parts.stores
@@ -429,7 +430,7 @@ class _Queries:
         except ThreefoldError as error:
             return error
 
-    def _site_reasons(self, sites: Sites, archiver: list[Finding]) -> list[Reason]:
+    def _site_reasons(self, sites: Sites, archiver: list[Finding]) -> list[Finding]:
         faults = archiver
         if sites.active is not None:
             warm = warm_site(self._settings)

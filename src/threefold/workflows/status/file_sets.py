@@ -9,9 +9,9 @@ from pathlib import Path
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.hold import check_hold, hold_file
 from threefold.engine.files.later_record import restore_left
-from threefold.engine.health.files_condition import Cause, SetCondition, WantedSet, with_restore
-from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.health.files_condition import Cause, SetCondition, WantedSet, agent_id, with_restore
 from threefold.kernel.errors import Refused
+from threefold.kernel.finding import Finding, Severity
 
 
 def wanted_sets(settings: Settings) -> tuple[WantedSet, ...]:
@@ -40,7 +40,12 @@ def with_holds(settings: Settings, sets: Sequence[SetCondition], timeline: int) 
         try:
             check_hold(file, settings.path(Path(each.wanted.path)), timeline, end=False)
         except Refused as error:
-            reason = Reason(Protection.UNPROTECTED, f"new files are not protected: {error.message}", error.hint)
+            reason = Finding(
+                agent_id(each.wanted.standby),
+                Severity.CRITICAL,
+                f"new files are not protected: {error.message}",
+                error.hint,
+            )
             return replace(each, faults={Cause.NO_AGENT: reason})
         return each
 
