@@ -13,8 +13,9 @@ from psycopg.conninfo import make_conninfo
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.processes import until
-from threefold.engine.check.queries import Level, judge, query_primary, try_replication
+from threefold.engine.check.queries import judge, query_primary, try_replication
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.finding import Severity
 from threefold.postgres import pooler
 from threefold.postgres.sql import read_only_session
 from threefold.supervisor.processes import accepts_connections
@@ -50,7 +51,7 @@ async def test_a_pooler_is_named_and_its_session_stays_writable() -> None:
         assert not (await query_primary(primary.dsn(), "threefold")).pooled
         async with _pgbouncer(primary) as dsn:
             findings = judge(await query_primary(dsn, "threefold"), sync=True, application_name="threefold")
-            assert [each.level for each in findings if each.name == "connection pooler"] == [Level.WARNING]
+            assert [each.severity for each in findings if each.subject == "connection pooler"] == [Severity.WARNING]
             async with read_only_session(dsn) as sql:
                 with pytest.raises(ThreefoldError, match="read-only"):
                     await sql.rows("CREATE TABLE public.ours ()")
@@ -67,4 +68,4 @@ async def test_a_pooler_is_named_and_its_session_stays_writable() -> None:
 async def _replicates_or_names_the_pooler(dsn: str) -> None:
     """PgBouncer passes replication connections on since 1.23."""
     finding = await try_replication(dsn)
-    assert finding.level is Level.FINE or finding.remedy == pooler.HINT, finding
+    assert finding.severity is Severity.OK or finding.remedy == pooler.HINT, finding

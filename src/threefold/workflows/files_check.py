@@ -16,15 +16,16 @@ from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
 from threefold.engine.check.files_survey import Survey
-from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.acceptance import meaningless, quoted
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
 from threefold.kernel.errors import BadInput
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding_format import slug
 
 _COPY_THE_KEY: Final = "delete it from [system], or copy the key from the hint of `threefold status`"
 
 
-async def check_files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
+async def check_files(parts: Components, dsn: str | None, site: str) -> list[Finding]:
     """Check each set of [[files]] for `threefold check`, and return the findings.
 
     ``dsn`` is the primary's, if it answers. ``site`` is the active site.
@@ -33,7 +34,13 @@ async def check_files(parts: Components, dsn: str | None, site: str) -> list[Pre
     checked = await asyncio.gather(*(_check_set(parts, each, dsn, site) for each in sets))
     watches = check_watches([seen for each, (_, seen) in zip(sets, checked, strict=True) if seen and each.wait])
     unused = (
-        PreflightFinding("accept", Level.WARNING, f"{quoted(each)} names no kind of gap, or no set", _COPY_THE_KEY)
+        Finding(
+            f"accept-unused/{each}",
+            Severity.WARNING,
+            f"{quoted(each)} names no kind of gap, or no set",
+            _COPY_THE_KEY,
+            subject="accept",
+        )
         for each in meaningless(parts.settings.system.accept, [files.name for files in sets])
     )
     return [*(finding for findings, _ in checked for finding in findings), *watches, *unused]
@@ -41,7 +48,7 @@ async def check_files(parts: Components, dsn: str | None, site: str) -> list[Pre
 
 async def _check_set(
     parts: Components, files: FileSet, dsn: str | None, site: str
-) -> tuple[list[PreflightFinding], tuple[Survey, SetStatus | None] | None]:
+) -> tuple[list[Finding], tuple[Survey, SetStatus | None] | None]:
     settings, name = parts.settings, f"files {files.name}"
     agent, _ = await find_agent(parts.stores, parts.keyring, files.standby)
     agent = agent if agent and agent.state == "running" else None
@@ -49,7 +56,12 @@ async def _check_set(
     root, survey = _root(settings, site, files), None
     if (reason := _not_here(files, agent)) or root is None:
         findings = [
-            PreflightFinding(name, Level.FINE, reason or f"not checked here: these settings lack its path at {site}")
+            Finding(
+                f"files-path/{files.name}",
+                Severity.OK,
+                reason or f"not checked here: these settings lack its path at {site}",
+                subject=name,
+            )
         ]
     else:
         waits = files.wait and settings.source is None
@@ -61,7 +73,13 @@ async def _check_set(
         findings, survey = await check_path(local, parts.clock)
     if agent and status:
         findings += [
-            PreflightFinding(name, Level.WARNING, f"the agent on {agent.host} reported: {each.message}", each.hint)
+            Finding(
+                f"files-{slug(each.kind)}/{files.name}",
+                Severity.WARNING,
+                f"the agent on {agent.host} reported: {each.message}",
+                each.hint,
+                subject=name,
+            )
             for each in status.problems
             if not (survey and survey.complete and each.kind == FilesProblemKind.LINK_OUT)  # the survey has named them
         ]

@@ -5,27 +5,27 @@ from __future__ import annotations
 import pytest
 
 from threefold.engine.check.applications import of_left_out, written_after_row
-from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.left_out import Coverage
+from threefold.kernel.finding import Finding, Severity
 
 
-def without_keys(found: list[Application], sets: list[str], accept: list[str] | None = None) -> list[PreflightFinding]:
+def without_keys(found: list[Application], sets: list[str], accept: list[str] | None = None) -> list[Finding]:
     return of_left_out(Coverage(sets, accept or ()).missing_keys(found))
 
 
 def test_attachments_alone_leave_the_keys_unprotected() -> None:
     (finding,) = without_keys([Application(presets()["redmine"], "tickets")], ["attachments"])
-    assert finding.level is Level.WARNING
-    assert "Redmine in database tickets keeps keys in files" in finding.detail
+    assert finding.severity is Severity.WARNING
+    assert "Redmine in database tickets keeps keys in files" in finding.text
     assert "configuration.yml" in finding.remedy
 
 
 def test_accepted_keys_and_files_after_their_rows_are_named_without_a_warning() -> None:
     chatwoot = [Application(presets()["chatwoot"], "chat")]
     (keys,), (limit,) = without_keys(chatwoot, ["storage"], ["keys:chat"]), written_after_row(chatwoot)
-    assert keys.level is limit.level is Level.FINE
-    assert "The row's commit does not wait for such a file" in limit.detail
+    assert keys.severity is limit.severity is Severity.OK
+    assert "The row's commit does not wait for such a file" in limit.text
 
 
 @pytest.mark.parametrize(

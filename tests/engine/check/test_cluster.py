@@ -9,13 +9,14 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.waiting import until
 from threefold.engine.check.cluster_rules import judge_cluster, login_remedy, with_catch_up
 from threefold.engine.check.nodes import manager_at
-from threefold.engine.check.queries import Level, judge, query_primary
+from threefold.engine.check.queries import judge, query_primary
 from threefold.engine.health.manager import Manager, PatroniVersion, Tool, recorded_manager
 from threefold.engine.health.manager_advice import NAMES
 from threefold.engine.health.primary_facts import Facts, NodeFacts
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.finding import Severity
 from threefold.postgres.sql import read_only_session
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
@@ -86,7 +87,7 @@ async def test_cloudnativepg_gets_yaml_and_no_change() -> None:
         facts = await query_primary(dsn, "threefold")
         findings = judge(facts, sync=True, application_name="threefold", awaited=("threefold_files",))
         findings += judge_cluster(facts, sync=True, us="threefold")
-        remedies = {each.name: each.remedy for each in findings}
+        remedies = {each.subject: each.remedy for each in findings}
         assert "ALTER SYSTEM" not in "".join(remedies.values())
         assert remedies["wal_sender_timeout"].endswith(
             'spec:\n  postgresql:\n    parameters:\n      wal_sender_timeout: "60s"'
@@ -107,10 +108,10 @@ def _cluster(*nodes: NodeFacts, names: str = SETTINGS[NAMES]) -> Facts:
     return replace(GOOD, settings=SETTINGS | {NAMES: names}, manager=nodes[0].manager, nodes=nodes)
 
 
-def _problems(facts: Facts) -> list[tuple[Level, str]]:
+def _problems(facts: Facts) -> list[tuple[Severity, str]]:
     findings = judge_cluster(facts, sync=True, us="threefold")
-    bad = [each for each in findings if each.level is not Level.FINE and each.name != "pre_promote"]
-    return [(each.level, f"{each.name}: {each.detail}\n{each.remedy}") for each in bad]
+    bad = [each for each in findings if each.severity is not Severity.OK and each.subject != "pre_promote"]
+    return [(each.severity, f"{each.subject}: {each.text}\n{each.remedy}") for each in bad]
 
 
 def test_a_correct_cluster_has_only_the_reminder_of_the_hook() -> None:
@@ -121,7 +122,7 @@ def test_a_correct_cluster_has_only_the_reminder_of_the_hook() -> None:
 def test_a_catch_up_in_the_log_ends_the_reminder() -> None:
     findings = judge_cluster(_cluster(LEADER, REPLICA), sync=True, us="threefold")
     assert with_catch_up(findings, "") == findings
-    assert {each.level for each in with_catch_up(findings, "n2")} == {Level.FINE}
+    assert {each.severity for each in with_catch_up(findings, "n2")} == {Severity.OK}
 
 
 def test_a_refused_tls_login_gets_a_line_for_tls_only() -> None:
@@ -132,16 +133,16 @@ def test_a_refused_tls_login_gets_a_line_for_tls_only() -> None:
 @pytest.mark.parametrize(
     ("replica", "level", "words"),
     [
-        (replace(REPLICA, altered=frozenset({NAMES})), Level.FAILED, f"ALTER SYSTEM RESET {NAMES}"),
-        (replace(REPLICA, altered=frozenset({"fsync"})), Level.WARNING, "fsync on b:1 hides the value of Patroni"),
-        (replace(REPLICA, settings=SETTINGS | {NAMES: ""}), Level.FAILED, "from each node's patroni.yml"),
-        (replace(REPLICA, slots=()), Level.WARNING, "edit-config one -s slots.threefold.type=physical"),
-        (replace(REPLICA, replication_error=REJECTED), Level.FAILED, "- host replication threefold 10.0.0.7/32"),
-        (replace(REPLICA, member="n3"), Level.WARNING, "the dsn omits the replica n2"),
-        (replace(REPLICA, system=7), Level.WARNING, "another database system"),
+        (replace(REPLICA, altered=frozenset({NAMES})), Severity.CRITICAL, f"ALTER SYSTEM RESET {NAMES}"),
+        (replace(REPLICA, altered=frozenset({"fsync"})), Severity.WARNING, "fsync on b:1 hides the value of Patroni"),
+        (replace(REPLICA, settings=SETTINGS | {NAMES: ""}), Severity.CRITICAL, "from each node's patroni.yml"),
+        (replace(REPLICA, slots=()), Severity.WARNING, "edit-config one -s slots.threefold.type=physical"),
+        (replace(REPLICA, replication_error=REJECTED), Severity.CRITICAL, "- host replication threefold 10.0.0.7/32"),
+        (replace(REPLICA, member="n3"), Severity.WARNING, "the dsn omits the replica n2"),
+        (replace(REPLICA, system=7), Severity.WARNING, "another database system"),
     ],
 )
-def test_a_fault_of_a_replica_is_found(replica: NodeFacts, level: Level, words: str) -> None:
+def test_a_fault_of_a_replica_is_found(replica: NodeFacts, level: Severity, words: str) -> None:
     ((found, text),) = _problems(_cluster(LEADER, replica))
     assert found is level
     assert words in text
@@ -149,11 +150,11 @@ def test_a_fault_of_a_replica_is_found(replica: NodeFacts, level: Level, words: 
 
 def test_a_silent_node_is_neither_omitted_nor_a_failure() -> None:
     found = _problems(_cluster(LEADER, NodeFacts("b:1", error=Unavailable("no answer"))))
-    assert {level for level, _ in found} == {Level.WARNING}
+    assert {level for level, _ in found} == {Severity.WARNING}
     assert [text.partition(":")[0] for _, text in found] == ["node b", "replication slot"]
 
 
 def test_one_address_and_an_awaited_member_are_found() -> None:
     assert "the dsn names only a:1" in _problems(_cluster(LEADER))[0][1]
     ((level, text),) = _problems(_cluster(LEADER, REPLICA, names="FIRST 2 (threefold, n2)"))
-    assert (level, text.endswith(f"-p '{NAMES}=ANY 1 (threefold)'")) == (Level.FAILED, True)
+    assert (level, text.endswith(f"-p '{NAMES}=ANY 1 (threefold)'")) == (Severity.CRITICAL, True)

@@ -24,8 +24,8 @@ async def test_a_catch_up_is_seen_until_a_promotion_without_one() -> None:
         assert not (await _check(here)).caught_up
 
         await catch_up(here, replica)
-        assert "fenced" in (await _check(here)).finding.detail
-        assert "fenced" not in (await _check(here, switch=1)).finding.detail
+        assert "fenced" in (await _check(here)).finding.text
+        assert "fenced" not in (await _check(here, switch=1)).finding.text
         await promote(here, replica)
         await replica.sql("INSERT INTO saved VALUES ('after the promotion')")
         assert (await _check(here)).caught_up

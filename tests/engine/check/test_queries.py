@@ -5,9 +5,10 @@ import pytest
 
 from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.postgres.suspended import without_background_writer
-from threefold.engine.check.queries import Level, judge, query_primary, try_replication
+from threefold.engine.check.queries import judge, query_primary, try_replication
 from threefold.engine.health.primary_facts import Override
 from threefold.kernel.errors import BadInput
+from threefold.kernel.finding import Severity
 from threefold.postgres.binaries import features
 from threefold.postgres.replication.connection import ReplicationLink
 
@@ -38,11 +39,11 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         assert databases["crm"].unlogged == ("public.cache",)
         assert "closed" in databases["closed"].unseen
         assert facts.size_bytes is not None
-        assert (await try_replication(dsn)).level is Level.FINE
+        assert (await try_replication(dsn)).severity is Severity.OK
 
         findings = judge(facts, sync=True, application_name="threefold")
-        assert [finding.name for finding in findings if finding.level is Level.FAILED] == []
-        warned = {finding.name for finding in findings if finding.level is Level.WARNING}
+        assert [finding.subject for finding in findings if finding.severity is Severity.CRITICAL] == []
+        warned = {finding.subject for finding in findings if finding.severity is Severity.WARNING}
         assert warned == {
             "synchronous_standby_names",
             "synchronous_commit of role batch",
@@ -52,7 +53,7 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
             "unlogged tables",
         }
         assert await primary.sql("SELECT pg_current_wal_insert_lsn()") == before
-        await primary.sql(next(finding.remedy for finding in findings if finding.name == "pg_hba.conf"))
+        await primary.sql(next(finding.remedy for finding in findings if finding.subject == "pg_hba.conf"))
         assert (await query_primary(dsn, "threefold")).reads_rules
 
 
@@ -66,19 +67,21 @@ async def test_connected_receiver_is_detected_and_the_remedy_enables_synchronous
         assert slot.restart is not None
         await link.start_streaming(slot="threefold", start=slot.restart, timeline=1)
         facts = await query_primary(primary.dsn(), "threefold")
-        (finding,) = [f for f in judge(facts, sync=True, application_name="threefold") if f.level is Level.FAILED]
+        (finding,) = [
+            f for f in judge(facts, sync=True, application_name="threefold") if f.severity is Severity.CRITICAL
+        ]
         for statement in finding.remedy.split(";")[:-1]:
             await primary.sql(statement)
         while facts.settings["synchronous_standby_names"] == "":
             facts = await query_primary(primary.dsn(), "threefold")
-        assert all(f.level is Level.FINE for f in judge(facts, sync=True, application_name="threefold"))
+        assert all(f.severity is Severity.OK for f in judge(facts, sync=True, application_name="threefold"))
 
 
 async def test_a_missing_permission_and_a_missing_role_are_reported() -> None:
     async with cluster(18) as primary:
         await primary.sql("CREATE ROLE reader LOGIN PASSWORD 'x'")
         finding = await try_replication(primary.dsn(user="reader", password="x"))
-        assert finding.level is Level.FAILED
+        assert finding.severity is Severity.CRITICAL
         assert "REPLICATION" in finding.remedy
         with pytest.raises(BadInput):
             await query_primary(primary.dsn(password="wrong"), "threefold")
@@ -87,7 +90,7 @@ async def test_a_missing_permission_and_a_missing_role_are_reported() -> None:
         advice, statements = (await try_replication(dsn)).remedy.splitlines()
         assert "check system.password" in advice  # the server does not say which of the two is wrong
         await primary.sql(statements)
-        assert (await try_replication(dsn)).level is Level.FINE
+        assert (await try_replication(dsn)).severity is Severity.OK
 
 
 @pytest.mark.parametrize("major", BOTH)

@@ -6,9 +6,10 @@ from datetime import timedelta
 
 import pytest
 
-from threefold.engine.check.rules import Level, PreflightFinding, judge
+from threefold.engine.check.rules import judge
 from threefold.engine.health.commit_rules import our_ack_is_required, parse_standby_names
 from threefold.engine.health.primary_facts import DatabaseFacts, Facts, Override, StandbyFacts
+from threefold.kernel.finding import Finding, Severity
 
 SETTINGS = {
     "archive_mode": "off",
@@ -46,9 +47,9 @@ GOOD = Facts(
 )
 
 
-def bad(facts: Facts, *, sync: bool = True) -> list[PreflightFinding]:
+def bad(facts: Facts, *, sync: bool = True) -> list[Finding]:
     findings = judge(facts, sync=sync, application_name="threefold")
-    return [finding for finding in findings if finding.level is not Level.FINE]
+    return [finding for finding in findings if finding.severity is not Severity.OK]
 
 
 def with_settings(**settings: str) -> Facts:
@@ -71,32 +72,32 @@ def test_wal_summaries_are_advised_for_a_large_database_and_for_longer_than_the_
 @pytest.mark.parametrize(
     ("setting", "value", "level"),
     [
-        ("wal_level", "minimal", Level.FAILED),
-        ("fsync", "off", Level.FAILED),
-        ("full_page_writes", "off", Level.FAILED),
-        ("data_checksums", "off", Level.WARNING),
-        ("summarize_wal", "off", Level.WARNING),
-        ("wal_summary_keep_time", "600", Level.WARNING),
-        ("max_wal_senders", "1", Level.FAILED),
-        ("wal_sender_timeout", "0", Level.WARNING),
-        ("wal_sender_timeout", "2000", Level.WARNING),
-        ("max_slot_wal_keep_size", "-1", Level.WARNING),
-        ("max_slot_wal_keep_size", "512", Level.WARNING),
-        ("idle_replication_slot_timeout", "86400", Level.WARNING),
-        ("synchronous_commit", "remote_apply", Level.FAILED),
-        ("synchronous_commit", "local", Level.FAILED),
-        ("synchronous_commit", "off", Level.FAILED),
-        ("synchronous_commit", "remote_write", Level.WARNING),
-        ("synchronous_standby_names", "", Level.FAILED),
-        ("synchronous_standby_names", "ANY 1 (threefold, other)", Level.FAILED),
-        ("synchronous_standby_names", "*", Level.FAILED),
-        ("statement_timeout", "30000", Level.WARNING),
-        ("transaction_timeout", "30000", Level.WARNING),
+        ("wal_level", "minimal", Severity.CRITICAL),
+        ("fsync", "off", Severity.CRITICAL),
+        ("full_page_writes", "off", Severity.CRITICAL),
+        ("data_checksums", "off", Severity.WARNING),
+        ("summarize_wal", "off", Severity.WARNING),
+        ("wal_summary_keep_time", "600", Severity.WARNING),
+        ("max_wal_senders", "1", Severity.CRITICAL),
+        ("wal_sender_timeout", "0", Severity.WARNING),
+        ("wal_sender_timeout", "2000", Severity.WARNING),
+        ("max_slot_wal_keep_size", "-1", Severity.WARNING),
+        ("max_slot_wal_keep_size", "512", Severity.WARNING),
+        ("idle_replication_slot_timeout", "86400", Severity.WARNING),
+        ("synchronous_commit", "remote_apply", Severity.CRITICAL),
+        ("synchronous_commit", "local", Severity.CRITICAL),
+        ("synchronous_commit", "off", Severity.CRITICAL),
+        ("synchronous_commit", "remote_write", Severity.WARNING),
+        ("synchronous_standby_names", "", Severity.CRITICAL),
+        ("synchronous_standby_names", "ANY 1 (threefold, other)", Severity.CRITICAL),
+        ("synchronous_standby_names", "*", Severity.CRITICAL),
+        ("statement_timeout", "30000", Severity.WARNING),
+        ("transaction_timeout", "30000", Severity.WARNING),
     ],
 )
-def test_wrong_settings_are_reported_with_a_remedy(setting: str, value: str, level: Level) -> None:
+def test_wrong_settings_are_reported_with_a_remedy(setting: str, value: str, level: Severity) -> None:
     (finding,) = bad(with_settings(**{setting: value}))
-    assert (finding.name, finding.level) == (setting, level)
+    assert (finding.subject, finding.severity) == (setting, level)
     assert setting in finding.remedy or "pg_checksums" in finding.remedy
 
 
@@ -110,10 +111,10 @@ def test_the_remedy_sets_the_required_standby_names() -> None:
 def test_before_the_first_stream_missing_standby_names_are_a_warning() -> None:
     fresh = replace(with_settings(synchronous_standby_names=""), standbys=(), wal_senders=0, slots=())
     (finding,) = bad(fresh)
-    assert finding.level is Level.WARNING
-    assert "once `threefold protect` streams" in finding.detail
+    assert finding.severity is Severity.WARNING
+    assert "once `threefold protect` streams" in finding.text
     (finding,) = bad(replace(GOOD, standbys=()))
-    assert "hang" in finding.detail
+    assert "hang" in finding.text
 
 
 AGENT = StandbyFacts("threefold_files", "streaming", "sync")
@@ -128,11 +129,11 @@ BOTH = "FIRST 2 (threefold, threefold_files)"
         ("ANY 1 (threefold)", (AGENT,), False, ""),
         (BOTH, (), True, "warning .*commits hang until it runs -- shell: threefold files run"),
         (BOTH, (replace(AGENT, confirms=False),), True, "warning .*until its scan ends"),
-        (BOTH, (), False, r"failed .*commits hang.*'ANY 1 \(threefold\)'"),
-        (BOTH, (AGENT, AGENT), True, "failed 2 standbys have the application_name threefold_files"),
+        (BOTH, (), False, r"critical .*commits hang.*'ANY 1 \(threefold\)'"),
+        (BOTH, (AGENT, AGENT), True, "critical 2 standbys have the application_name threefold_files"),
         ("ANY 1 (threefold)", (AGENT,), True, "warning commits do not wait for the files of \\w+ ALTER.*FIRST 2"),
         ("ANY 1 (threefold)", (), True, "warning .*once `threefold files run` confirms, or they hang"),
-        ("ANY 1 (threefold, threefold_files)", (AGENT,), True, "failed .*FIRST 2"),
+        ("ANY 1 (threefold, threefold_files)", (AGENT,), True, "critical .*FIRST 2"),
     ],
 )
 def test_standby_names_with_a_files_agent(
@@ -143,7 +144,9 @@ def test_standby_names_with_a_files_agent(
         AGENT.application_name,
     )
     findings = judge(facts, sync=True, application_name="threefold", agents=(agent,), awaited=(agent,) * awaited)
-    found = [f"{each.level.value} {each.detail} {each.remedy}" for each in findings if each.level is not Level.FINE]
+    found = [
+        f"{each.severity.value} {each.text} {each.remedy}" for each in findings if each.severity is not Severity.OK
+    ]
     assert len(found) == bool(expected)
     assert re.match(expected, "".join(found)), found
 
@@ -151,7 +154,7 @@ def test_standby_names_with_a_files_agent(
 def test_an_agent_needs_a_wal_sender_and_a_slot_until_it_is_connected() -> None:
     full = with_settings(max_wal_senders="2", max_replication_slots="1")
     findings = judge(full, sync=True, application_name="threefold", agents=("threefold_files",))
-    assert [each.name for each in findings if each.remedy] == ["max_wal_senders", "max_replication_slots"]
+    assert [each.subject for each in findings if each.remedy] == ["max_wal_senders", "max_replication_slots"]
     assert bad(full) == []
 
 
@@ -159,7 +162,11 @@ def test_async_durability_needs_remote_write_only() -> None:
     levels = {
         value: bad(with_settings(synchronous_commit=value), sync=False) for value in ("on", "local", "remote_apply")
     }
-    assert [findings[0].level for findings in levels.values()] == [Level.WARNING, Level.FAILED, Level.FAILED]
+    assert [findings[0].severity for findings in levels.values()] == [
+        Severity.WARNING,
+        Severity.CRITICAL,
+        Severity.CRITICAL,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -203,12 +210,12 @@ def test_role_and_database_overrides_are_reported_with_their_reset() -> None:
         Override(None, "batch", "work_mem", "1GB"),
         Override(None, "careful", "synchronous_commit", "on"),
     )
-    found = {finding.name: (finding.level, finding.remedy) for finding in bad(replace(GOOD, overrides=overrides))}
+    found = {finding.subject: (finding.severity, finding.remedy) for finding in bad(replace(GOOD, overrides=overrides))}
     assert found == {
-        "synchronous_commit of role batch": (Level.WARNING, 'ALTER ROLE "batch" RESET synchronous_commit;'),
-        "synchronous_commit of database crm": (Level.FAILED, 'ALTER DATABASE "crm" RESET synchronous_commit;'),
+        "synchronous_commit of role batch": (Severity.WARNING, 'ALTER ROLE "batch" RESET synchronous_commit;'),
+        "synchronous_commit of database crm": (Severity.CRITICAL, 'ALTER DATABASE "crm" RESET synchronous_commit;'),
         'statement_timeout of role o"dd in database crm': (
-            Level.WARNING,
+            Severity.WARNING,
             'ALTER ROLE "o""dd" IN DATABASE "crm" RESET statement_timeout;',
         ),
     }
@@ -217,22 +224,22 @@ def test_role_and_database_overrides_are_reported_with_their_reset() -> None:
 @pytest.mark.parametrize(
     ("facts", "name", "level"),
     [
-        (replace(GOOD, replication=False), "role", Level.FAILED),
-        (replace(GOOD, monitor=False), "monitoring", Level.WARNING),
-        (replace(GOOD, in_recovery=True), "primary", Level.FAILED),
-        (replace(GOOD, settings=SETTINGS | {"server_version_num": "140010"}), "version", Level.FAILED),
-        (replace(GOOD, slots=tuple("abcdefghij")), "max_replication_slots", Level.FAILED),
-        (replace(GOOD, standbys=(DRAAS_SERVER, DRAAS_SERVER)), "application_name", Level.FAILED),
-        (replace(GOOD, pending_restart=("wal_level",)), "restart", Level.WARNING),
+        (replace(GOOD, replication=False), "role", Severity.CRITICAL),
+        (replace(GOOD, monitor=False), "monitoring", Severity.WARNING),
+        (replace(GOOD, in_recovery=True), "primary", Severity.CRITICAL),
+        (replace(GOOD, settings=SETTINGS | {"server_version_num": "140010"}), "version", Severity.CRITICAL),
+        (replace(GOOD, slots=tuple("abcdefghij")), "max_replication_slots", Severity.CRITICAL),
+        (replace(GOOD, standbys=(DRAAS_SERVER, DRAAS_SERVER)), "application_name", Severity.CRITICAL),
+        (replace(GOOD, pending_restart=("wal_level",)), "restart", Severity.WARNING),
         (
             replace(GOOD, databases=(DatabaseFacts("d", unlogged=("t",)),)),
             "unlogged tables",
-            Level.WARNING,
+            Severity.WARNING,
         ),
-        (replace(GOOD, databases=(DatabaseFacts("d", unseen="no"),)), "databases", Level.WARNING),
+        (replace(GOOD, databases=(DatabaseFacts("d", unseen="no"),)), "databases", Severity.WARNING),
     ],
 )
-def test_other_problems_are_reported_with_a_remedy(facts: Facts, name: str, level: Level) -> None:
+def test_other_problems_are_reported_with_a_remedy(facts: Facts, name: str, level: Severity) -> None:
     (finding,) = bad(facts)
-    assert (finding.name, finding.level) == (name, level)
+    assert (finding.subject, finding.severity) == (name, level)
     assert finding.remedy

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from threefold.engine.check.rules import Level
 from threefold.engine.failover.preflight import FailoverReadiness, check_readiness
+from threefold.kernel.finding import Severity
 
 READY = FailoverReadiness(
     policy="automatic",
@@ -28,9 +28,9 @@ READY = FailoverReadiness(
 
 
 def test_a_prepared_site_has_no_warnings() -> None:
-    assert [(each.name, each.level) for each in check_readiness(READY)] == [
-        ("recovery site", Level.FINE),
-        ("witnesses", Level.FINE),
+    assert [(each.subject, each.severity) for each in check_readiness(READY)] == [
+        ("recovery site", Severity.OK),
+        ("witnesses", Severity.OK),
     ]
 
 
@@ -50,18 +50,18 @@ def test_a_prepared_site_has_no_warnings() -> None:
     ],
 )
 def test_risky_settings_are_reported_with_a_remedy(changed: dict[str, Any], name: str, word: str) -> None:
-    (found,) = [each for each in check_readiness(replace(READY, **changed)) if each.level is Level.WARNING]
-    assert found.name == name
+    (found,) = [each for each in check_readiness(replace(READY, **changed)) if each.severity is Severity.WARNING]
+    assert found.subject == name
     assert word in found.remedy
 
 
 def test_a_standby_that_is_not_ready_is_reported_with_the_reason() -> None:
     found = check_readiness(replace(READY, copy="its WAL is 3 GB behind"))[0]
-    assert found.level is Level.WARNING
-    assert "3 GB behind" in found.detail
+    assert found.severity is Severity.WARNING
+    assert "3 GB behind" in found.text
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1", "localhost", "/run/postgresql"])
 def test_sites_on_one_machine_are_treated_as_a_trial(host: str) -> None:
     trial = replace(READY, primary_host=host, recovery_host="127.0.0.1", sentinels=(), policy="confirm", standby="cold")
-    assert [each.level for each in check_readiness(replace(trial, agent_lives=False))] == [Level.FINE]
+    assert [each.severity for each in check_readiness(replace(trial, agent_lives=False))] == [Severity.OK]

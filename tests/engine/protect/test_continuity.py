@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 import pytest
 
 from threefold.engine.check.log_check import finding
-from threefold.engine.check.rules import Level
 from threefold.engine.health.primary_facts import base_unit
 from threefold.engine.protect.continuity import (
     Continuation,
@@ -20,6 +19,7 @@ from threefold.engine.protect.continuity import (
 from threefold.engine.protect.part_report import recoverable_range
 from threefold.engine.protect.snapshot_process import error_of
 from threefold.kernel.errors import Refused
+from threefold.kernel.finding import Severity
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.slots import reason_of
 from threefold.postgres.wal.timeline import lines_before, parse_history
@@ -103,13 +103,13 @@ def test_the_recoverable_range_is_reported_with_its_command() -> None:
 
 def test_check_reports_whether_the_log_continues() -> None:
     continues = finding(Continuation(1, Lsn(100)), "idle_timeout")
-    assert continues.level is Level.FINE
-    assert "idle_timeout" in continues.detail
+    assert continues.severity is Severity.OK
+    assert "idle_timeout" in continues.text
     new_part = finding(NewPart("of a reason", lacks=True), "")
-    assert new_part.level is Level.WARNING
-    assert "new part" in new_part.detail
-    assert "of a reason" in new_part.detail
-    assert finding(None, "").level is Level.FINE
+    assert new_part.severity is Severity.WARNING
+    assert "new part" in new_part.text
+    assert "of a reason" in new_part.text
+    assert finding(None, "").severity is Severity.OK
 
 
 def test_slot_states_settings_and_json_errors_are_parsed() -> None:

@@ -139,7 +139,7 @@ async def test_a_test_message_fails_for_an_error_in_the_answer(tmp_path, answer:
 def test_check_warns_of_a_receiver_whose_secret_is_missing(tmp_path, monkeypatch) -> None:
     found = load(_settings(tmp_path, 'webhook = "env:ALERT_URL"'))
     (finding,) = check._alerts(found)
-    assert "ALERT_URL" in finding.detail
+    assert "ALERT_URL" in finding.text
     monkeypatch.setenv("ALERT_URL", "https://chat.example/hook")
     assert check._alerts(found) == []
 

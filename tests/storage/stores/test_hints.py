@@ -82,9 +82,9 @@ async def test_a_web_console_at_the_endpoint_is_reported() -> None:
             return b"<!DOCTYPE html><html>Sign in</html>"
 
     finding = (await probe(Console("S1"), SystemClock())).findings[0]
-    assert not finding.passed
-    assert "web page" in finding.detail
-    assert "endpoint" in finding.hint
+    assert finding.is_fault
+    assert "web page" in finding.text
+    assert "endpoint" in finding.remedy
 
 
 def test_connection_errors_have_a_hint() -> None:

@@ -16,7 +16,7 @@ from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 
 
 def _failed(report: ProbeReport) -> set[str]:
-    return {finding.name for finding in report.findings if not finding.passed}
+    return {finding.subject for finding in report.findings if finding.is_fault}
 
 
 @pytest.fixture(params=GOOD)
@@ -37,7 +37,7 @@ async def test_a_server_that_ignores_conditions_is_refused(rclone: Server) -> No
     report = await probe(open_store(rclone.config), SystemClock())
     assert {"create once", "race"} <= _failed(report)
     assert "a second create of the same key succeeded" in report.refusal
-    assert all(finding.hint for finding in report.findings if not finding.passed)
+    assert all(finding.remedy for finding in report.findings if finding.is_fault)
 
 
 async def test_the_memory_store_passes() -> None:
@@ -134,4 +134,4 @@ async def test_a_409_reply_in_a_race_is_accepted() -> None:
 
     report = await probe(Conflicts(), SystemClock())
     assert report.passed, report.refusal
-    assert "95 undecided" in next(one.detail for one in report.findings if one.name == "race")
+    assert "95 undecided" in next(one.text for one in report.findings if one.subject == "race")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import textwrap
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -25,7 +26,7 @@ from threefold.engine.check import unattended
 from threefold.engine.check.applications import NO_FILES, of_left_out, without_files, written_after_row
 from threefold.engine.check.cluster_rules import judge_cluster, with_catch_up
 from threefold.engine.check.log_check import LogCheck, check_log
-from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
+from threefold.engine.check.queries import judge, query_primary, try_replication
 from threefold.engine.check.recovery_machine import check_machines
 from threefold.engine.failover.preflight import check_cluster_site, check_readiness
 from threefold.engine.files.rows_elsewhere import find_elsewhere
@@ -33,6 +34,8 @@ from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.applications import Application, lacking_files
 from threefold.engine.health.manager_advice import is_verbatim
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding_format import json_fields
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.words import duration
 from threefold.storage.files.set_stores import stored_sets
@@ -50,7 +53,8 @@ _NAME_WIDTH: Final = 26
 _FORECAST_S: Final = 5.0
 _LISTING_S: Final = 10.0
 _ROWS_S: Final = 20.0
-_MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
+_LEVELS: Final = {Severity.OK: "fine", Severity.WARNING: "warning", Severity.CRITICAL: "failed"}
+_MARKS = {Severity.OK: "[green]✓[/]", Severity.WARNING: "[yellow]![/]", Severity.CRITICAL: "[bold red]✗[/]"}
 
 
 async def check(given: CheckOptions) -> None:
@@ -77,45 +81,46 @@ async def check(given: CheckOptions) -> None:
             *_spool(given.settings),
         ]
         findings += [*check_readiness(readiness), *calls]
-    failed = [finding for finding in findings if finding.level is Level.FAILED]
+    failed = [finding for finding in findings if finding.severity is Severity.CRITICAL]
     scope = _WITH_FILES if given.settings.files else NO_FILES
     facts = {
         "findings": [
-            {"name": each.name, "level": each.level, "detail": each.detail, "remedy": each.remedy} for each in findings
+            {"name": each.subject, "level": _LEVELS[each.severity], "detail": each.text, **json_fields(each)}
+            for each in findings
         ],
         "ready": not failed,
         "note": scope,
     }
     output.result(facts, *_tables(findings), escape(scope), "" if failed else "[green]Ready.[/]")
     if failed:
-        names = ", ".join(finding.name for finding in failed)
+        names = ", ".join(finding.subject for finding in failed)
         raise Refused(
             f"not ready to protect; failed checks: {names}",
             hint="follow the instruction below each ✗, then run `threefold check` again",
         )
 
 
-async def _active_site(parts: Components) -> list[PreflightFinding]:
+async def _active_site(parts: Components) -> list[Finding]:
     """Check the active site's primary, its log and its files. If that site is unknown, the configured primary."""
     primary = primary_of(parts.settings)
     try:
         active = await active_site_reader(parts)()
     except ThreefoldError as error:
-        detail = f"cannot check whether the primary continues the log: {error.message}"
+        cause = f"cannot check whether the primary continues the log: {error.message}"
         return [
             *await _primary(parts, primary, parts.settings.sites()[0].name),
-            PreflightFinding("log", Level.WARNING, detail, error.hint),
+            Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject="log"),
         ]
     primary = active.primary or primary
     findings, log = await asyncio.gather(_primary(parts, primary, active.site), _log(parts, primary, active.switch))
     return [*with_catch_up(findings, log.caught_up), log.finding]
 
 
-async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> list[PreflightFinding]:
+async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> list[Finding]:
     try:
         facts = await query_primary(primary.dsn, primary.slot)
     except ThreefoldError as error:
-        failed = PreflightFinding("primary", Level.FAILED, error.message, error.hint)
+        failed = Finding("primary-connection", Severity.CRITICAL, error.message, error.hint, subject="primary")
         return [await try_replication(primary.dsn), failed, *await _files(parts, None, site)]
     connection = await try_replication(primary.dsn, facts)
     sync = parts.settings.system.durability == "sync"
@@ -140,19 +145,23 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
     return [connection, *findings, *await check_machines(primary.dsn, facts.major, parts.binaries)]
 
 
-async def _applications(parts: Components, dsn: str, known: list[Application]) -> list[PreflightFinding]:
+async def _applications(parts: Components, dsn: str, known: list[Application]) -> list[Finding]:
     """Name the files of known applications that no set protects."""
     coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
     counted = await find_elsewhere(dsn, coverage.to_count(known), parts.clock, _ROWS_S)
     return [
         *map(without_files, lacking_files(known, coverage.sets)),
         *of_left_out([*coverage.missing_keys(known), *coverage.files_elsewhere(counted)]),
-        *(PreflightFinding("files", Level.WARNING, text, error.hint) for text, error in coverage.not_counted(counted)),
+        *(
+            Finding(f"files-unchecked/{each.application.database}", Severity.WARNING, text, error.hint, subject="files")
+            for each in counted
+            for text, error in coverage.not_counted([each])
+        ),
         *(written_after_row(known) if coverage.sets else ()),
     ]
 
 
-async def _files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
+async def _files(parts: Components, dsn: str | None, site: str) -> list[Finding]:
     if not parts.settings.files:
         return []
     from threefold.workflows.files_check import check_files  # noqa: PLC0415 - only with [[files]]
@@ -160,7 +169,7 @@ async def _files(parts: Components, dsn: str | None, site: str) -> list[Prefligh
     return await check_files(parts, dsn, site)
 
 
-async def _forgotten_sets(parts: Components) -> list[PreflightFinding]:
+async def _forgotten_sets(parts: Components) -> list[Finding]:
     """The sets that only the stores know. The stores have their own findings if too few answer."""
     coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
     try:
@@ -199,71 +208,95 @@ def _leftover_spool(found: Settings) -> Path | None:
     return spool.path if spool is not None and spool.path.exists() else None
 
 
-def _store(report: ProbeReport) -> list[PreflightFinding]:
+def _store(report: ProbeReport) -> list[Finding]:
     if report.passed:
         latency = f"creates take {report.create_p50 * 1000:.1f} ms (p50), {report.create_p99 * 1000:.1f} ms (p99)"
-        return [PreflightFinding(f"store {report.store}", Level.FINE, f"passes all tests; {latency}")]
+        return [
+            Finding(
+                f"store-probe/{report.store}",
+                Severity.OK,
+                f"passes all tests; {latency}",
+                subject=f"store {report.store}",
+            )
+        ]
     return [
-        PreflightFinding(f"store {report.store}: {finding.name}", Level.FAILED, finding.detail, finding.hint)
+        replace(finding, subject=f"store {report.store}: {finding.subject}")
         for finding in report.findings
-        if not finding.passed
+        if finding.is_fault
     ]
 
 
-async def _locks(parts: Components) -> list[PreflightFinding]:
+async def _locks(parts: Components) -> list[Finding]:
     """Check that the credentials of `threefold protect` cannot delete locked objects."""
     settings = parts.settings
     names, period = settings.locked_stores, settings.locks.period
     proofs = await asyncio.gather(*(probe_lock(parts.stores[name], parts.clock) for name in names))
     findings = [
-        PreflightFinding(
-            f"lock on {proof.store}",
-            Level.FAILED if not proof.locked else Level.WARNING if proof.hides else Level.FINE,
+        Finding(
+            f"lock/{proof.store}",
+            Severity.CRITICAL if not proof.locked else Severity.WARNING if proof.hides else Severity.OK,
             proof.detail,
             proof.hint,
+            subject=f"lock on {proof.store}",
         )
         for proof in proofs
     ]
     findings += [
-        PreflightFinding(
-            f"lock on {name}", Level.WARNING, "no retention locks: these credentials can delete all objects", _LOCK_OFF
+        Finding(
+            f"no-lock/{name}",
+            Severity.WARNING,
+            "no retention locks",
+            _LOCK_OFF,
+            "these credentials can delete all objects",
+            subject=f"lock on {name}",
         )
         for name in (parts.stores.keys() - set(names) if names else ())
     ]
     if names and period < _SHORT_LOCK:
-        detail = f"locks expire after {duration(period.total_seconds())}: an attacker can then delete the objects"
-        findings.append(PreflightFinding("lock period", Level.WARNING, detail, 'period = "30d" in [locks]'))
+        cause = f"locks expire after {duration(period.total_seconds())}"
+        effect = "an attacker can then delete the objects"
+        findings.append(
+            Finding("lock-period", Severity.WARNING, cause, 'period = "30d" in [locks]', effect, subject="lock period")
+        )
     return findings
 
 
-async def _keys(parts: Components) -> list[PreflightFinding]:
+async def _keys(parts: Components) -> list[Finding]:
     keyring = parts.keyring
     more = f"; {keyring.newest} is prepared (threefold keys rotate --activate)" if keyring.prepared else ""
-    findings = [PreflightFinding("master key", Level.FINE, f"key {keyring.key_id}{more}")]
+    findings = [Finding("master-key", Severity.OK, f"key {keyring.key_id}{more}", subject="master key")]
     if parts.settings.keys.wrapped is None:
         findings += await _wrapped_copies(parts)
     findings += [
-        PreflightFinding("failure domains", Level.WARNING, warning, "choose another provider or region for one of them")
+        Finding(
+            "failure-domains" if "failure domain" in warning else "too-few-locks",
+            Severity.WARNING,
+            warning,
+            "choose another provider or region for one of them",
+            subject="failure domains",
+        )
         for warning in parts.settings.warnings()
     ]
     return findings
 
 
-def _spool(found: Settings) -> list[PreflightFinding]:
+def _spool(found: Settings) -> list[Finding]:
     waits_for_files = found.files_standbys and found.system.max_wait is None
     return [unattended.SPOOL_WITH_FILES] if found.failover.without_quorum == "spool" and waits_for_files else []
 
 
-def _alerts(found: Settings) -> list[PreflightFinding]:
+def _alerts(found: Settings) -> list[Finding]:
     """Check that the secrets of [alerts] are readable. A failure only warns: commits are protected anyway."""
     try:
         check_secrets(found)
     except ThreefoldError as error:
-        return [PreflightFinding("alerts", Level.WARNING, f"cannot send messages: {error.message}", error.hint)]
+        return [
+            Finding("alerts", Severity.WARNING, f"cannot send messages: {error.message}", error.hint, subject="alerts")
+        ]
     return []
 
 
-async def _calls(parts: Components) -> list[PreflightFinding]:
+async def _calls(parts: Components) -> list[Finding]:
     """Check that calls could be switched to both contact centres. A failure is only a warning.
 
     A webhook is not called, because that would move the calls.
@@ -274,32 +307,35 @@ async def _calls(parts: Components) -> list[PreflightFinding]:
     try:
         await asyncio.gather(calls.preview("second"), calls.preview("main"))
     except ThreefoldError as error:
-        return [PreflightFinding("calls", Level.WARNING, f"cannot switch calls: {error.message}", error.hint)]
-    detail = "Kamailio has both centres" if parts.settings.calls.kamailio else "a webhook is set; it was not called"
-    return [PreflightFinding("calls", Level.FINE, detail)]
+        return [
+            Finding("calls", Severity.WARNING, f"cannot switch calls: {error.message}", error.hint, subject="calls")
+        ]
+    cause = "Kamailio has both centres" if parts.settings.calls.kamailio else "a webhook is set; it was not called"
+    return [Finding("calls", Severity.OK, cause, subject="calls")]
 
 
-async def _wrapped_copies(parts: Components) -> list[PreflightFinding]:
+async def _wrapped_copies(parts: Components) -> list[Finding]:
     """A warning unless a store lists a wrapped key."""
     pages = await asyncio.gather(*(store.list(WRAPPED, limit=1) for store in parts.stores.values()))
     answers = [page for page in pages if isinstance(page, Page)]
     if any(page.objects for page in answers):
         return []
-    detail = "the stores hold no wrapped copy of the key: if this machine is lost, so is the key"
-    remedy = "set [keys] wrapped (docs/howto/keep-the-key.md)"
     if len(answers) < QUORUM:
-        detail, remedy = "unknown whether the stores hold a wrapped copy of the key: too few answer", ""
-    return [PreflightFinding("key for recovery", Level.WARNING, detail, remedy)]
+        cause = "unknown whether the stores hold a wrapped copy of the key: too few answer"
+        return [Finding("wrapped-key-unchecked", Severity.WARNING, cause, subject="key for recovery")]
+    cause, effect = "the stores hold no wrapped copy of the key", "if this machine is lost, so is the key"
+    remedy = "set [keys] wrapped (docs/howto/keep-the-key.md)"
+    return [Finding("wrapped-key", Severity.WARNING, cause, remedy, effect, subject="key for recovery")]
 
 
-def _tables(findings: list[PreflightFinding]) -> Iterator[Table | str]:
+def _tables(findings: list[Finding]) -> Iterator[Table | str]:
     """A command or YAML stands between two tables, because a cell would wrap it."""
     is_split = any(is_verbatim(each.remedy) for each in findings)
-    width = min(max(len(each.name) for each in findings), _NAME_WIDTH) if is_split else None
+    width = min(max(len(each.subject) for each in findings), _NAME_WIDTH) if is_split else None
     rows = _table(width)
     shown: set[str] = set()
     for finding in findings:
-        rows.add_row(_MARKS[finding.level], escape(finding.name), escape(finding.detail))
+        rows.add_row(_MARKS[finding.severity], escape(finding.subject), escape(finding.text))
         if "\n" in finding.remedy and finding.remedy in shown:  # a failed login fails several checks
             rows.add_row("", "", "[bold]→[/] as above")
         elif is_verbatim(finding.remedy):

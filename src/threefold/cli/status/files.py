@@ -21,7 +21,7 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
     warnings: list[RenderableType] = [
         line
         for each in map(without_files, status.applications)
-        for line in (f"[yellow]{escape(each.detail)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
+        for line in (f"[yellow]{escape(each.text)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
     ]
     remarks = [escape(each) for each in files_remarks(status)]
     if not status.files:

@@ -5,42 +5,53 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.applications import Application, PresetFiles
 from threefold.engine.health.left_out import LeftOut
+from threefold.kernel.finding import Finding, Severity
 
 NO_FILES: Final = "Files outside the database (attachments, keys) are not protected."
 
 
-def without_files(application: Application) -> PreflightFinding:
+def without_files(application: Application) -> Finding:
     """Warn that an application keeps files outside the database, and that the settings do not protect them."""
     needed = [each for each in application.files if not each.optional]
     holds = " and ".join(dict.fromkeys(each.holds for each in needed))
-    detail = (
+    cause = (
         f"{application.preset.name} in database {application.database} keeps {holds} in files outside the database, "
         "which are not protected"
     )
     places = "; ".join(f"{each.holds}: {each.where}" for each in needed)
-    return PreflightFinding("files", Level.WARNING, detail, f"add [[files]] (docs/howto/protect-files.md) for {places}")
+    return Finding(
+        f"files-unprotected/{application.database}",
+        Severity.WARNING,
+        cause,
+        f"add [[files]] (docs/howto/protect-files.md) for {places}",
+        subject="files",
+    )
 
 
-def of_left_out(gaps: Iterable[LeftOut]) -> list[PreflightFinding]:
+def of_left_out(gaps: Iterable[LeftOut]) -> list[Finding]:
     """Turn each gap in the protection of files into a warning, or into a note if the settings accept the gap."""
     return [
-        PreflightFinding("files", Level.FINE, f"accepted: {each.text}")
+        Finding(f"left-out-{each.kind}/{each.subject}", Severity.OK, f"accepted: {each.text}", subject="files")
         if each.accepted
-        else PreflightFinding("files", Level.WARNING, each.text, each.hint)
+        else Finding(f"left-out-{each.kind}/{each.subject}", Severity.WARNING, each.text, each.hint, subject="files")
         for each in gaps
     ]
 
 
-def written_after_row(found: Iterable[Application]) -> list[PreflightFinding]:
+def written_after_row(found: Iterable[Application]) -> list[Finding]:
     """Note each kind of file that an application writes after the commit of its row, so that a disaster can lose it.
 
     No setting removes this limit, so the finding is no warning.
     """
     return [
-        PreflightFinding("files", Level.FINE, after_row_text(application, each))
+        Finding(
+            f"files-after-row/{application.database}/{each.name}",
+            Severity.OK,
+            after_row_text(application, each),
+            subject="files",
+        )
         for application in found
         for each in application.files
         if each.after_row

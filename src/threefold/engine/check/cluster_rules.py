@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from threefold.engine.check.rules import Level, PreflightFinding, names_remedy
+from threefold.engine.check.rules import names_remedy
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.access_rules import access_line, client_address, is_access_rule
 from threefold.engine.health.commit_rules import listed_standbys, our_ack_is_required
@@ -18,6 +18,7 @@ from threefold.engine.health.manager import Manager, Tool, is_ours
 from threefold.engine.health.manager_advice import NAMES
 from threefold.engine.health.primary_facts import SETTINGS, Facts, NodeFacts
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 
 SLOT: Final = "replication slot"
 _PRE_PROMOTE: Final = "pre_promote"
@@ -25,19 +26,21 @@ _ALL_NODES: Final = '-- in threefold.toml, name every node in [system] dsn: "hos
 _SAME_ON_ALL: Final = ("synchronous_commit", "fsync", "full_page_writes", "max_slot_wal_keep_size")
 
 
-def judge_cluster(facts: Facts, *, sync: bool, us: str, awaited: Sequence[str] = ()) -> list[PreflightFinding]:
+def judge_cluster(facts: Facts, *, sync: bool, us: str, awaited: Sequence[str] = ()) -> list[Finding]:
     """Return the findings about whether the protection goes on when another node of the cluster leads.
 
     ``sync`` is false for durability ``async``. ``us`` is the DRaaS server's standby name, and ``awaited`` has the files
     agents that commits are meant to wait for.
     """
-    manager, broken = facts.manager, Level.FAILED if sync else Level.WARNING
+    manager, broken = facts.manager, Severity.CRITICAL if sync else Severity.WARNING
     findings = [*_writable(facts), *(each for node in facts.nodes for each in _node(facts, node, us, broken))]
     if manager is None:
         return findings
     remedy = names_remedy(facts, awaited, us)
     return [
-        PreflightFinding("cluster", Level.FINE, f"the {manager}: {manager.tool} owns the settings, and promotes"),
+        Finding(
+            "cluster", Severity.OK, f"the {manager}: {manager.tool} owns the settings, and promotes", subject="cluster"
+        ),
         *_leftovers(facts, manager, us, awaited),
         *_members_awaited(facts, manager, us, remedy),
         *_addresses(facts, manager),
@@ -47,14 +50,14 @@ def judge_cluster(facts: Facts, *, sync: bool, us: str, awaited: Sequence[str] =
     ]
 
 
-def with_catch_up(findings: Sequence[PreflightFinding], replica: str) -> list[PreflightFinding]:
+def with_catch_up(findings: Sequence[Finding], replica: str) -> list[Finding]:
     """Replace the warning about Patroni's pre_promote hook by a good finding, if the hook is known to work.
 
     ``replica`` is the node on which the log shows a successful catch-up, or "" if there is none.
     """
-    detail = f"`{advice.HOOK}` has succeeded on {replica}, and no promotion without it has followed; each node needs it"
-    seen = PreflightFinding(_PRE_PROMOTE, Level.FINE, detail)
-    return [seen if replica and each.name == _PRE_PROMOTE else each for each in findings]
+    cause = f"`{advice.HOOK}` has succeeded on {replica}, and no promotion without it has followed; each node needs it"
+    seen = Finding("pre-promote", Severity.OK, cause, subject=_PRE_PROMOTE)
+    return [seen if replica and each.id == seen.id else each for each in findings]
 
 
 def login_remedy(manager: Manager | None, role: str, error: ThreefoldError, database: str) -> str:
@@ -81,36 +84,49 @@ def one_address(manager: Manager, host: str) -> str:
     return f"the dsn names only {host}: unless that address follows the leader, protection ends at a switchover"
 
 
-def _addresses(facts: Facts, manager: Manager) -> Iterator[PreflightFinding]:
+def _addresses(facts: Facts, manager: Manager) -> Iterator[Finding]:
     """Warn if the connection string does not reach every node that the manager may promote."""
     nodes, name = facts.nodes, "nodes"
     if len(nodes) == 1:
-        if detail := one_address(manager, nodes[0].name):
+        if cause := one_address(manager, nodes[0].name):
             service = f"-- in threefold.toml, in [system] dsn: host={manager.cluster}-rw.NAMESPACE.svc"
-            yield PreflightFinding(name, Level.WARNING, detail, _ALL_NODES if manager.tool is Tool.PATRONI else service)
+            yield Finding(
+                "one-address",
+                Severity.WARNING,
+                cause,
+                _ALL_NODES if manager.tool is Tool.PATRONI else service,
+                subject=name,
+            )
         return
     replicas = {each for node in nodes if node.manager for each in node.manager.replicas}
     omitted = sorted(replicas - {node.member for node in nodes})
     unnamed = sum(bool(node.error) or (node.in_recovery and not node.member) for node in nodes)
     if len(omitted) > unnamed:
         which = ", ".join(omitted) if not unnamed else f"{len(omitted) - unnamed} of {', '.join(omitted)}"
-        detail = f"the dsn omits the replica {which}: if {manager.tool} promotes it, protection ends"
-        yield PreflightFinding(name, Level.WARNING, detail, _ALL_NODES)
+        cause = f"the dsn omits the replica {which}"
+        effect = f"if {manager.tool} promotes it, protection ends"
+        yield Finding("nodes-omitted", Severity.WARNING, cause, _ALL_NODES, effect, subject=name)
 
 
-def _writable(facts: Facts) -> Iterator[PreflightFinding]:
+def _writable(facts: Facts) -> Iterator[Finding]:
     """Fail the check if more than one server in the connection string accepts writes."""
     servers = {(each.system, each.started): each.name for each in facts.nodes if not (each.error or each.in_recovery)}
     if len(servers) > 1:
-        detail = f"{len(servers)} servers accept writes: {', '.join(servers.values())}"
-        yield PreflightFinding("nodes", Level.FAILED, detail, "-- `threefold status` says which one to stop")
+        cause = f"{len(servers)} servers accept writes: {', '.join(servers.values())}"
+        yield Finding(
+            "several-primaries",
+            Severity.CRITICAL,
+            cause,
+            "-- `threefold status` says which one to stop",
+            subject="nodes",
+        )
 
 
-def _node(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterator[PreflightFinding]:
+def _node(facts: Facts, node: NodeFacts, us: str, broken: Severity) -> Iterator[Finding]:
     """Check that a replica admits Threefold, and has the primary's commit settings.
 
     Each finding says what would happen after the replica's promotion. The primary itself yields none. ``broken`` is the
-    level for a difference with which commits would stop waiting.
+    severity for a difference with which commits would stop waiting.
     """
     name = f"node {node.name}"
     if len(facts.nodes) == 1 or not (node.error or node.in_recovery):
@@ -119,22 +135,36 @@ def _node(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterator[Pre
         refused = isinstance(error, BadInput) or is_access_rule(error.message)
         effect = "Threefold could not follow its promotion" if refused else "it was not checked"
         remedy = login_remedy(facts.manager, facts.role, error, "all" if node.error else "replication")
-        level = Level.FAILED if refused and facts.manager else Level.WARNING
-        yield PreflightFinding(name, level, f"{effect}: {error.message}", remedy if refused else "")
+        severity = Severity.CRITICAL if refused and facts.manager else Severity.WARNING
+        kind = "node-refuses" if refused else "node-unchecked"
+        yield Finding(
+            f"{kind}/{node.name}", severity, f"{effect}: {error.message}", remedy if refused else "", subject=name
+        )
         return
     systems = {each.system for each in facts.nodes if not (each.error or each.in_recovery)}
     if systems and node.system not in systems:
-        detail = "it is a replica of another database system"
-        yield PreflightFinding(name, Level.WARNING, detail, "-- in threefold.toml, remove it from [system] dsn")
+        cause = "it is a replica of another database system"
+        yield Finding(
+            f"node-of-other-system/{node.name}",
+            Severity.WARNING,
+            cause,
+            "-- in threefold.toml, remove it from [system] dsn",
+            subject=name,
+        )
         return
-    found = [_difference(facts, node, setting, level) for setting, level in _differing(facts, node, us, broken)]
+    found = [_difference(facts, node, setting, severity) for setting, severity in _differing(facts, node, us, broken)]
     yield from found
     if not found and not node.altered.intersection(SETTINGS):
-        yield PreflightFinding(name, Level.FINE, "a replica that admits Threefold, with the primary's commit settings")
+        yield Finding(
+            f"node/{node.name}",
+            Severity.OK,
+            "a replica that admits Threefold, with the primary's commit settings",
+            subject=name,
+        )
 
 
-def _differing(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterator[tuple[str, Level]]:
-    """Yield the settings in which a replica differs harmfully from the primary, each with the level of its finding.
+def _differing(facts: Facts, node: NodeFacts, us: str, broken: Severity) -> Iterator[tuple[str, Severity]]:
+    """Yield the settings in which a replica differs harmfully from the primary, each with the severity of its finding.
 
     Values of ALTER SYSTEM on a managed node are left out, because they have a finding of their own.
     """
@@ -143,7 +173,7 @@ def _differing(facts: Facts, node: NodeFacts, us: str, broken: Level) -> Iterato
     for name in _SAME_ON_ALL:
         values = {each[name] for each in (facts.settings, node.settings) if name in each}
         if len(values) > 1 and name not in node.altered:
-            yield name, Level.WARNING
+            yield name, Severity.WARNING
 
 
 def _awaited(names: str, us: str) -> set[str]:
@@ -151,12 +181,11 @@ def _awaited(names: str, us: str) -> set[str]:
     return {name for name in listed_standbys(names) if is_ours(name, us) and our_ack_is_required(names, name)}
 
 
-def _difference(facts: Facts, node: NodeFacts, name: str, level: Level) -> PreflightFinding:
+def _difference(facts: Facts, node: NodeFacts, name: str, severity: Severity) -> Finding:
     """Build the finding that the setting ``name`` differs between a replica and the primary, with its remedy."""
     value, manager = facts.settings[name], facts.manager
-    detail = f"{name} is {node.settings[name]!r} on this replica, and {value!r} on the primary"
-    if name == NAMES:
-        detail += ": after its promotion, commits do not wait for all that they wait for now"
+    cause = f"{name} is {node.settings[name]!r} on this replica, and {value!r} on the primary"
+    effect = "after its promotion, commits do not wait for all that they wait for now" if name == NAMES else ""
     if manager is None:
         remedy = f"-- on {node.name}\n{advice.change(None, {name: value})}"
     elif name in manager.altered:
@@ -165,10 +194,10 @@ def _difference(facts: Facts, node: NodeFacts, name: str, level: Level) -> Prefl
         remedy = f"-- remove {name} from each node's patroni.yml, and check that Patroni runs on {node.name}"
     else:
         remedy = "-- check that the operator has reconciled this instance"
-    return PreflightFinding(f"node {node.name}", level, detail, remedy)
+    return Finding(f"node-setting/{node.name}/{name}", severity, cause, remedy, effect, subject=f"node {node.name}")
 
 
-def _leftovers(facts: Facts, manager: Manager, us: str, awaited: Sequence[str]) -> Iterator[PreflightFinding]:
+def _leftovers(facts: Facts, manager: Manager, us: str, awaited: Sequence[str]) -> Iterator[Finding]:
     """Report the nodes on which ALTER SYSTEM has set a value that hides the manager's value.
 
     In the remedy, the manager gets synchronous_standby_names first, so that commits wait throughout.
@@ -176,18 +205,26 @@ def _leftovers(facts: Facts, manager: Manager, us: str, awaited: Sequence[str]) 
     for node in facts.nodes:
         if not (names := sorted(node.altered.intersection(SETTINGS))):
             continue
-        detail = f"{', '.join(names)} on {node.name} hides the value of {manager.tool} there"
+        cause = f"{', '.join(names)} on {node.name} hides the value of {manager.tool} there"
         steps = [f"-- on {node.name}; keep a value that you need in the configuration of {manager.tool}"]
+        effect = ""
         if NAMES in names:
-            detail += ": a fail-over can fail, or commits stop waiting after it"
+            effect = "a fail-over can fail, or commits stop waiting after it"
             if not node.in_recovery and our_ack_is_required(facts.settings[NAMES], us):
                 unaltered = replace(facts, manager=replace(manager, altered=frozenset()))
                 steps = [names_remedy(unaltered, awaited, us), f"-- then on {node.name}"]
-        level = Level.FAILED if NAMES in names else Level.WARNING
-        yield PreflightFinding("ALTER SYSTEM", level, detail, "\n".join([*steps, advice.reset(names)]))
+        severity = Severity.CRITICAL if NAMES in names else Severity.WARNING
+        yield Finding(
+            f"alter-system/{node.name}",
+            severity,
+            cause,
+            "\n".join([*steps, advice.reset(names)]),
+            effect,
+            subject="ALTER SYSTEM",
+        )
 
 
-def _members_awaited(facts: Facts, manager: Manager, us: str, remedy: str) -> Iterator[PreflightFinding]:
+def _members_awaited(facts: Facts, manager: Manager, us: str, remedy: str) -> Iterator[Finding]:
     """Check that commits wait for the right members of the cluster, once they wait for Threefold.
 
     With Patroni they must wait for no member, and with CloudNativePG for one.
@@ -199,36 +236,47 @@ def _members_awaited(facts: Facts, manager: Manager, us: str, remedy: str) -> It
     if manager.tool is Tool.CLOUDNATIVEPG:
         has_replica = any(advice.is_instance(manager, name) for name in manager.replicas)
         if has_replica and not any(advice.is_instance(manager, name) for name in others):
-            detail = "commits wait for no replica: the operator can promote one that lacks confirmed commits"
-            yield PreflightFinding("fail-over", Level.WARNING, detail, remedy)
+            cause = "commits wait for no replica"
+            effect = "the operator can promote one that lacks confirmed commits"
+            yield Finding("no-replica-awaited", Severity.WARNING, cause, remedy, effect, subject="fail-over")
     elif doubtful := [name for name in others if name not in manager.receivers]:
         members = [name for name in doubtful if any(node.manager and node.member == name for node in facts.nodes)]
-        effect = "once it leads" if members else "if it is a member of the cluster and leads"
-        detail = f"every commit also waits for {', '.join(members or doubtful)}: commits hang {effect}"
-        yield PreflightFinding("fail-over", Level.FAILED if members else Level.WARNING, detail, remedy)
+        when = "once it leads" if members else "if it is a member of the cluster and leads"
+        cause = f"every commit also waits for {', '.join(members or doubtful)}"
+        effect = f"commits hang {when}"
+        yield Finding(
+            "member-awaited",
+            Severity.CRITICAL if members else Severity.WARNING,
+            cause,
+            remedy,
+            effect,
+            subject="fail-over",
+        )
 
 
-def _slot(facts: Facts, manager: Manager) -> Iterator[PreflightFinding]:
+def _slot(facts: Facts, manager: Manager) -> Iterator[Finding]:
     """Check that the manager keeps our replication slot on the replicas, so that a promotion needs no snapshot."""
     lacking = [node.name for node in facts.replica_nodes if facts.slot not in node.slots]
     remedy = advice.keep_slot(manager, facts.slot)
     if facts.slot_is_shared:
-        yield PreflightFinding(SLOT, Level.FINE, f"{facts.slot} is also on the replicas")
+        yield Finding("slot-on-replicas", Severity.OK, f"{facts.slot} is also on the replicas", subject=SLOT)
     elif manager.tool is Tool.CLOUDNATIVEPG:
         if lacking and facts.slot in facts.slots:
-            detail = f"{facts.slot} is not on {', '.join(lacking)} yet: a promotion can need a new snapshot"
-            yield PreflightFinding(SLOT, Level.WARNING, detail, remedy)
+            cause = f"{facts.slot} is not on {', '.join(lacking)} yet"
+            effect = "a promotion can need a new snapshot"
+            yield Finding("slot-on-replicas", Severity.WARNING, cause, remedy, effect, subject=SLOT)
     else:
         fact = f"{facts.slot} is not on {', '.join(lacking)}" if lacking else f"no replica shows {facts.slot}"
-        detail = f"{fact}: unless it is a permanent slot, Patroni drops it, and a new snapshot can be needed"
-        yield PreflightFinding(SLOT, Level.WARNING, detail, remedy)
+        cause = f"{fact}"
+        effect = "unless it is a permanent slot, Patroni drops it, and a new snapshot can be needed"
+        yield Finding("slot-on-replicas", Severity.WARNING, cause, remedy, effect, subject=SLOT)
 
 
-def _hook(manager: Manager) -> Iterator[PreflightFinding]:
+def _hook(manager: Manager) -> Iterator[Finding]:
     """Remind a user of Patroni to set `threefold catch-up` as the pre_promote hook, which SQL does not show."""
     if manager.tool is Tool.PATRONI:
-        detail = (
+        cause = (
             f"unknown whether Patroni runs `{advice.HOOK}`, which replaces synchronous_mode. Without it, a promoted "
             "replica can lack confirmed commits. A switchover with it ends this warning"
         )
-        yield PreflightFinding(_PRE_PROMOTE, Level.WARNING, detail, advice.add_hook())
+        yield Finding("pre-promote", Severity.WARNING, cause, advice.add_hook(), subject=_PRE_PROMOTE)

@@ -18,7 +18,6 @@ from typing import Final
 import psycopg
 
 from threefold.engine.check.files_survey import Examples, Survey, survey
-from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.references import Connection, Fault, Folder, check_references, normalised, read_only
 from threefold.engine.files.source import excluding
@@ -29,6 +28,7 @@ from threefold.engine.health.files_beacon import FilesProblemKind, SetStatus
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.threads import in_own_thread
 from threefold.kernel.words import plural, size
 from threefold.postgres import server_errors
@@ -63,14 +63,14 @@ class LocalSet:
     others: tuple[Path, ...] = ()
 
 
-async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFinding], Survey | None]:
+async def check_path(files: LocalSet, clock: Clock) -> tuple[list[Finding], Survey | None]:
     """Check the path of a set of files on this machine: that it exists, is readable, and can be stored.
 
     Returns the findings, and the survey of the files, which is None if the path could not be read.
     """
     name, until = f"files {files.name}", clock.monotonic() + _SURVEY_S
 
-    def look() -> tuple[list[PreflightFinding], Survey]:
+    def look() -> tuple[list[Finding], Survey]:
         """Walk the set and derive its findings. This blocks, so it runs in a thread."""
         found = survey(
             files.root, excluding(files.exclude), lambda: clock.monotonic() < until, files.follow, files.others
@@ -88,17 +88,17 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFindi
         async with asyncio.timeout(_TIMEOUT_S):
             return await asyncio.wrap_future(in_own_thread(look))
     except TimeoutError:
-        detail, remedy = f"{_path(files.root)} does not answer", "check its file system"
+        cause, remedy = f"{_path(files.root)} does not answer", "check its file system"
     except FileNotFoundError:
-        detail = f"{_path(files.root)} not found on this host"
+        cause = f"{_path(files.root)} not found on this host"
         remedy = "correct `path` in [[files]], or run `threefold check` on the host that has the files"
     except OSError as error:
-        detail = f"user {_user()} cannot read {_path(files.root)}: {(error.strerror or 'unknown reason').lower()}"
+        cause = f"user {_user()} cannot read {_path(files.root)}: {(error.strerror or 'unknown reason').lower()}"
         remedy = "run `threefold check` as the agent's user"
-    return [PreflightFinding(name, Level.WARNING, detail, remedy)], None
+    return [Finding(f"files-path/{files.name}", Severity.WARNING, cause, remedy, subject=name)], None
 
 
-def _servers(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+def _servers(files: LocalSet, found: Survey) -> Iterator[Finding]:
     """Fail the check if the set contains the folder of a PostgreSQL server or of a store.
 
     Storing such a folder changes it, without end. The survey cannot recognise a folder that this user may not read, so
@@ -111,75 +111,113 @@ def _servers(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
             if not any(excluded(b"/".join(parts[: number + 1])) for number in range(len(parts))):
                 inside.setdefault(b"/".join(parts), kind)
     for path, kind in inside.items():
-        detail = f"{_path(root / os.fsdecode(path))} is {kind}, which must not be in a set of files"
+        cause = f"{_path(root / os.fsdecode(path))} is {kind}, which must not be in a set of files"
         remedy = f'add "/{shown(path)}" to `exclude` in [[files]]' if path else "correct `path` in [[files]]"
-        yield PreflightFinding(f"files {files.name}", Level.FAILED, detail, remedy)
+        yield Finding(
+            f"files-server-folder/{files.name}/{shown(path)}",
+            Severity.CRITICAL,
+            cause,
+            remedy,
+            subject=f"files {files.name}",
+        )
 
 
-def _contents(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+def _contents(files: LocalSet, found: Survey) -> Iterator[Finding]:
     """Report how many files the set has, or warn if it has none or some are unreadable."""
     name, root = f"files {files.name}", _path(files.root)
     if found.unreadable.count:
-        detail = f"user {_user()} cannot read {_some(found.unreadable, 'path')}"
-        yield PreflightFinding(name, Level.WARNING, detail, f"give the agent's user read access to all of {root}")
+        cause = f"user {_user()} cannot read {_some(found.unreadable, 'path')}"
+        yield Finding(
+            f"files-unreadable/{files.name}",
+            Severity.WARNING,
+            cause,
+            f"give the agent's user read access to all of {root}",
+            subject=name,
+        )
     elif found.complete and not found.files:
-        yield PreflightFinding(
-            name, Level.WARNING, f"{root} has no files", "is the path right, and its volume mounted?"
+        yield Finding(
+            f"files-empty/{files.name}",
+            Severity.WARNING,
+            f"{root} has no files",
+            "is the path right, and its volume mounted?",
+            subject=name,
         )
     else:
         amount = f"{'' if found.complete else 'more than '}{plural(found.files, 'file')} ({size(found.size)})"
-        yield PreflightFinding(name, Level.FINE, f"{amount} at {root}, readable for user {_user()}")
+        yield Finding(
+            f"files-path/{files.name}", Severity.OK, f"{amount} at {root}, readable for user {_user()}", subject=name
+        )
 
 
-def _links(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+def _links(files: LocalSet, found: Survey) -> Iterator[Finding]:
     """Report symbolic links that lead out of the set, and entries of the setting `follow` that are no links."""
     name, key, accepted, others = f"files {files.name}", f"link:{files.name}/", Examples(), Examples()
     to_follow = list(files.follow)
     for link in files.follow:
         if not os.path.islink(files.root / link):  # noqa: PTH114 - it raises no error
-            detail = f"`follow` has {quoted(link)}, which is no link here, and so has no effect"
-            level = Level.FINE if os.path.lexists(files.root / link) else Level.WARNING  # a recovery gives a folder
-            yield PreflightFinding(name, level, detail, "correct or delete it in [[files]]")
+            cause = f"`follow` has {quoted(link)}, which is no link here, and so has no effect"
+            severity = (
+                Severity.OK if os.path.lexists(files.root / link) else Severity.WARNING
+            )  # a recovery gives a folder
+            yield Finding(
+                f"files-follow/{files.name}/{link}", severity, cause, "correct or delete it in [[files]]", subject=name
+            )
     for path in sorted(found.links_out):
         is_left = is_accepted(key + shown(path), files.accept)
         (accepted if is_left else others).add(path)
         to_follow += [] if is_left or others.count > _MAX_TO_FOLLOW else [shown(path)]
     if others.count:
-        detail = f"the set does not include the targets of {_some(others, 'link')}, which are outside it"
+        cause = f"the set does not include the targets of {_some(others, 'link')}, which are outside it"
         links = ", ".join(map(quoted, dict.fromkeys(to_follow)))
         remedy = f"set follow = [{links}] in [[files]]; or {accept_hint(key + shown(others.first[0]))}"
-        yield PreflightFinding(name, Level.WARNING, detail, remedy)
+        yield Finding(f"files-link-out/{files.name}", Severity.WARNING, cause, remedy, subject=name)
     if accepted.count:
-        yield PreflightFinding(
-            name, Level.FINE, f"accepted: the targets of {_some(accepted, 'link')} are not protected"
+        yield Finding(
+            f"files-link-accepted/{files.name}",
+            Severity.OK,
+            f"accepted: the targets of {_some(accepted, 'link')} are not protected",
+            subject=name,
         )
 
 
-def _left_out(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+def _left_out(files: LocalSet, found: Survey) -> Iterator[Finding]:
     """Note which files of the set are not stored on purpose: Threefold's secrets, and special files."""
     name = f"files {files.name}"
     if present := [each for each in files.withheld if os.path.lexists(files.root / each)]:
-        detail = f"not stored, because no store may have a store's key: {', '.join(present)}"
-        yield PreflightFinding(name, Level.FINE, detail)
+        cause = f"not stored, because no store may have a store's key: {', '.join(present)}"
+        yield Finding(f"files-withheld/{files.name}", Severity.OK, cause, subject=name)
     if found.special.count:
-        yield PreflightFinding(name, Level.FINE, f"not stored: {_some(found.special, 'special file')}")
+        yield Finding(
+            f"files-special/{files.name}",
+            Severity.OK,
+            f"not stored: {_some(found.special, 'special file')}",
+            subject=name,
+        )
 
 
-def _owners(files: LocalSet) -> Iterator[PreflightFinding]:
+def _owners(files: LocalSet) -> Iterator[Finding]:
     """Note that a recovery keeps the numeric owners, if the set is a container's volume and `owners` is unset."""
     if files.owners is None and is_volume(files.root):
-        detail = "a container's volume: a recovery keeps the numbers of its owners"
-        yield PreflightFinding(f"files {files.name}", Level.FINE, detail)
+        cause = "a container's volume: a recovery keeps the numbers of its owners"
+        yield Finding(f"files-owners/{files.name}", Severity.OK, cause, subject=f"files {files.name}")
 
 
-def _file_system(files: LocalSet) -> Iterator[PreflightFinding]:
+def _file_system(files: LocalSet) -> Iterator[Finding]:
     """Warn if commits are meant to wait for a set on a remote file system, which can only be scanned."""
     if files.waits and (kind := remote_file_system(files.root)):
-        detail = f"commits cannot wait for files on {kind}: they are scanned, and a disaster loses the newest"
-        yield PreflightFinding(f"files {files.name}", Level.WARNING, detail, "set wait = false in [[files]]")
+        cause = f"commits cannot wait for files on {kind}"
+        effect = "they are scanned, and a disaster loses the newest"
+        yield Finding(
+            f"files-remote/{files.name}",
+            Severity.WARNING,
+            cause,
+            "set wait = false in [[files]]",
+            effect,
+            subject=f"files {files.name}",
+        )
 
 
-def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[PreflightFinding]:
+def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[Finding]:
     """Check that this machine allows an inotify watch for each folder of the sets that commits wait for.
 
     Each set's survey comes with its agent's report, whose count replaces an unfinished one.
@@ -189,20 +227,26 @@ def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[P
     if (limit := watch_limit()) is None or (complete and not folders):
         return
     counted = f"{'' if complete else 'more than '}{plural(folders, 'folder')}"
-    detail = f"{counted} to watch, and {limit.watches:,} watches allowed"
+    cause = f"{counted} to watch, and {limit.watches:,} watches allowed"
     if any(status and status.has_fanotify for _, status in sets):
-        detail += "; the agent watches the other folders with fanotify, which has no such limit"
+        cause += "; the agent watches the other folders with fanotify, which has no such limit"
     remedy = f"-- shell, and in /etc/sysctl.d: {limit.command(folders)}"
     if any(each.kind == FilesProblemKind.TOO_FEW_WATCHES for _, status in sets if status for each in status.problems):
-        yield PreflightFinding("inotify", Level.WARNING, f"{detail}, but the agent has got too few", remedy)
+        yield Finding("inotify", Severity.WARNING, f"{cause}, but the agent has got too few", remedy, subject="inotify")
     elif not limit.suffices(folders):
-        detail += ": commits will not wait for the folders beyond that"
-        yield PreflightFinding("inotify", Level.WARNING, detail, remedy)
+        effect = "commits will not wait for the folders beyond that"
+        yield Finding("inotify", Severity.WARNING, cause, remedy, effect, subject="inotify")
     elif not complete:
         remedy = "run this check again while the files agent runs, which counts all folders"
-        yield PreflightFinding("inotify", Level.WARNING, f"{detail}: the count was not finished in time", remedy)
+        yield Finding(
+            "inotify-uncounted",
+            Severity.WARNING,
+            f"{cause}: the count was not finished in time",
+            remedy,
+            subject="inotify",
+        )
     else:
-        yield PreflightFinding("inotify", Level.FINE, detail)
+        yield Finding("inotify", Severity.OK, cause, subject="inotify")
 
 
 def _count_watches(found: Survey, status: SetStatus | None) -> tuple[int, bool]:
@@ -214,7 +258,7 @@ def _count_watches(found: Survey, status: SetStatus | None) -> tuple[int, bool]:
 
 async def check_query(
     name: str, query: str, dsn: str, database: str, root: Path | None, follow: tuple[str, ...] = ()
-) -> PreflightFinding:
+) -> Finding:
     """Check that the query in a set's `references` runs on the primary.
 
     With ``root``, also look there for the files that the query's first rows refer to.
@@ -223,41 +267,61 @@ async def check_query(
     try:
         dsn = await primary_dsn(dsn)
     except ThreefoldError as error:
-        return PreflightFinding(title, Level.WARNING, f"not checked: {error.message}", error.hint)
+        return Finding(
+            f"references-unchecked/{name}", Severity.WARNING, f"not checked: {error.message}", error.hint, subject=title
+        )
     try:
         conninfo = checked_conninfo(dsn, dbname=database, application_name="threefold check")
         async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None) as link:
             with deadline(link.pgconn.socket, _TIMEOUT_S):
-                return PreflightFinding(title, *await _run_query(link, name, query, folder))
+                return Finding(f"references/{name}", *await _run_query(link, name, query, folder), subject=title)
     except psycopg.Error as error:
-        detail = f"cannot open database {database}: {server_errors.one_line(str(error))}"
-        return PreflightFinding(title, Level.WARNING, detail, "check `database` in [[files]], and pg_hba.conf")
+        cause = f"cannot open database {database}: {server_errors.one_line(str(error))}"
+        return Finding(
+            f"references-unchecked/{name}",
+            Severity.WARNING,
+            cause,
+            "check `database` in [[files]], and pg_hba.conf",
+            subject=title,
+        )
     except TimeoutError as error:
-        return PreflightFinding(title, Level.WARNING, f"not checked: {error}", "threefold drill run")
+        return Finding(
+            f"references-unchecked/{name}",
+            Severity.WARNING,
+            f"not checked: {error}",
+            "threefold drill run",
+            subject=title,
+        )
     except ThreefoldError as error:
         if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):  # the role needs no rights on tables
-            detail = "not run, because the role may not read its tables; a drill runs it in the recovered copy"
-            return PreflightFinding(title, Level.FINE, detail)
-        return PreflightFinding(title, Level.WARNING, f"every drill would fail: {error.message}", error.hint)
+            cause = "not run, because the role may not read its tables; a drill runs it in the recovered copy"
+            return Finding(f"references/{name}", Severity.OK, cause, subject=title)
+        return Finding(
+            f"references-query/{name}",
+            Severity.WARNING,
+            f"every drill would fail: {error.message}",
+            error.hint,
+            subject=title,
+        )
 
 
-async def _run_query(link: Connection, name: str, query: str, folder: Folder | None) -> tuple[Level, str, str]:
-    """Run a set's reference query, and return the level, the detail and the remedy of its finding.
+async def _run_query(link: Connection, name: str, query: str, folder: Folder | None) -> tuple[Severity, str, str]:
+    """Run a set's reference query, and return the severity, the cause and the remedy of its finding.
 
     With a ``folder``, the files of the first rows are looked for in it.
     """
     if folder is None:
         async with read_only(link, name):
             await normalised(link, name, query)
-        return Level.FINE, "the query runs; its files were not looked for on this host", ""
+        return Severity.OK, "the query runs; its files were not looked for on this host", ""
     found = await check_references(link, name, query, folder, checksums=False, limit=_MAX_REFERENCES)
-    detail = ("the first " if found.references == _MAX_REFERENCES else "") + found.summary
+    cause = ("the first " if found.references == _MAX_REFERENCES else "") + found.summary
     if not found.faults:
-        return Level.FINE, detail, ""
+        return Severity.OK, cause, ""
     remedy = "correct `path` or `references` in [[files]], or restore these files: a drill fails without them"
     if Fault.OUTSIDE in found.faults:
         remedy = f"if these files are behind a link, add it to `follow` in [[files]]; otherwise {remedy}"
-    return Level.WARNING, f"{detail}: {', '.join(found.examples)}", remedy
+    return Severity.WARNING, f"{cause}: {', '.join(found.examples)}", remedy
 
 
 def _some(examples: Examples, noun: str) -> str:

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.production.judgement import judge_primary
 from threefold.engine.production.standing import is_chosen
@@ -20,6 +19,7 @@ from threefold.engine.protect.log_init import is_uninitialised, open_or_create_l
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.features import Feature, FeatureGate, allow_all
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import discard_event
 from threefold.postgres.replication.connection import ReplicationLink
@@ -44,7 +44,7 @@ class LogCheck:
     ``caught_up`` names the replica whose catch-up has succeeded, if no promotion without a catch-up has followed.
     """
 
-    finding: PreflightFinding
+    finding: Finding
     caught_up: str = ""
 
 
@@ -65,24 +65,29 @@ async def check_log(
     is the number of the switch that made the primary's site active. It has ended the fences of earlier catch-ups.
     """
     if spool is not None:
-        detail = f"{spool} holds confirmed changes: `threefold protect` writes them to the log first"
-        return LogCheck(PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect"))
+        cause = f"{spool} holds confirmed changes"
+        effect = "`threefold protect` writes them to the log first"
+        return LogCheck(
+            Finding("log-spool", Severity.WARNING, cause, "-- shell: threefold protect", effect, subject=_NAME)
+        )
     try:
         decision, caught_up = await _decide(stores, keyring, clock, primary, membership, gate, switch=switch)
         lost = await invalidated(primary.dsn, primary.slot)
     except (BadInput, Refused, HeldBack, Barred) as error:
-        return LogCheck(PreflightFinding(_NAME, Level.FAILED, error.message, error.hint))
+        return LogCheck(Finding("log-refused", Severity.CRITICAL, error.message, error.hint, subject=_NAME))
     except MembershipChangedError:
-        detail = "a store is being replaced: check the log again when that is finished"
-        return LogCheck(PreflightFinding(_NAME, Level.WARNING, detail))
+        cause = "a store is being replaced: check the log again when that is finished"
+        return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))
     except ThreefoldError as error:
-        detail = f"unknown whether the primary continues the log: {error.message}"
-        return LogCheck(PreflightFinding(_NAME, Level.WARNING, detail, error.hint))
+        cause = f"unknown whether the primary continues the log: {error.message}"
+        return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject=_NAME))
     with suppress(ThreefoldError):
         judgement = await judge_primary(primary, stores, keyring, clock) if decision else None
         if judgement and judgement.standing.needs_person and not is_chosen(judgement.server, judgement.chain):
-            detail = explanation(judgement.standing, judgement.leader)
-            return LogCheck(PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold status"))
+            cause = explanation(judgement.standing, judgement.leader)
+            return LogCheck(
+                Finding("log-production", Severity.WARNING, cause, "-- shell: threefold status", subject=_NAME)
+            )
     return LogCheck(finding(decision, lost or ""), caught_up)
 
 
@@ -106,7 +111,7 @@ async def held_back(
     return None
 
 
-def finding(decision: Continuation | NewPart | None, lost_slot: str) -> PreflightFinding:
+def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Finding:
     """Turn the result of comparing the primary with the log into a finding.
 
     ``decision`` is None if there is no log yet. ``lost_slot`` says why the primary has invalidated our replication
@@ -114,13 +119,13 @@ def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Prefligh
     """
     slot = f"; the replication slot was lost ({lost_slot}), and protect creates it again" if lost_slot else ""
     if decision is None:
-        return PreflightFinding(_NAME, Level.FINE, "the stores hold no log yet: protect begins one")
+        return Finding("log", Severity.OK, "the stores hold no log yet: protect begins one", subject=_NAME)
     if isinstance(decision, Continuation):
-        return PreflightFinding(_NAME, Level.FINE, f"the primary continues the log at {decision.at}{slot}")
+        return Finding("log", Severity.OK, f"the primary continues the log at {decision.at}{slot}", subject=_NAME)
     lacks = "; confirmed changes that it lacks stay recoverable from the stores" if decision.lacks else ""
-    detail = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
-    detail += "; a copy or a replaced primary first needs --take-over" if decision.lacks else ""
-    return PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
+    cause = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
+    cause += "; a copy or a replaced primary first needs --take-over" if decision.lacks else ""
+    return Finding("log-new-part", Severity.WARNING, cause, "-- shell: threefold protect", subject=_NAME)
 
 
 async def _decide(

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from threefold.engine.check.cluster_rules import login_remedy
 from threefold.engine.check.nodes import manager_in, query_nodes
-from threefold.engine.check.rules import Level, PreflightFinding, judge
+from threefold.engine.check.rules import judge
 from threefold.engine.health.agent_links import STAND_IN
 from threefold.engine.health.primary_facts import (
     OVERRIDABLE,
@@ -23,11 +23,12 @@ from threefold.engine.health.primary_facts import (
 )
 from threefold.engine.health.recognition import application_in
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.postgres import hosts
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import Row, SqlLink, read_only_session
 
-__all__ = ["Facts", "Level", "PreflightFinding", "judge", "query_primary", "try_replication"]
+__all__ = ["Facts", "judge", "query_primary", "try_replication"]
 
 
 async def query_primary(dsn: str, slot: str) -> Facts:
@@ -89,7 +90,7 @@ async def _hidden(dsn: str, seen: list[Row]) -> dict[str, str]:
     return found
 
 
-async def try_replication(dsn: str, facts: Facts | None = None) -> PreflightFinding:
+async def try_replication(dsn: str, facts: Facts | None = None) -> Finding:
     """Check that our role can open a replication connection, for which pg_hba.conf has separate lines.
 
     With ``facts``, the remedy is in the terms of the cluster's manager.
@@ -100,9 +101,11 @@ async def try_replication(dsn: str, facts: Facts | None = None) -> PreflightFind
             identity = await link.identify()
     except ThreefoldError as error:
         remedy = login_remedy(facts.manager, facts.role, error, "replication") if facts else error.hint
-        return PreflightFinding("replication connection", Level.FAILED, error.message, remedy)
-    detail = f"system {identity.system_id}, timeline {identity.timeline}"
-    return PreflightFinding("replication connection", Level.FINE, detail)
+        return Finding(
+            "replication-connection", Severity.CRITICAL, error.message, remedy, subject="replication connection"
+        )
+    cause = f"system {identity.system_id}, timeline {identity.timeline}"
+    return Finding("replication-connection", Severity.OK, cause, subject="replication connection")
 
 
 async def _count(sql: SqlLink, query: str) -> int:

@@ -18,9 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from datetime import timedelta
-from enum import Enum
 
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.agent_links import agent_command
@@ -32,6 +30,8 @@ from threefold.engine.health.commit_rules import (
 )
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.primary_facts import Facts, Override, StandbyFacts
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding_format import slug
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.sql_text import identifier
 from threefold.storage.vault.server_record import grant_rules
@@ -42,28 +42,6 @@ _MIN_INCREMENTAL_BYTES = 10**9  # a smaller database is read in seconds
 _DAY = timedelta(days=1)
 
 
-class Level(Enum):
-    """The severity of a finding."""
-
-    FINE = "fine"
-    WARNING = "warning"
-    FAILED = "failed"
-
-
-@dataclass(frozen=True, slots=True)
-class PreflightFinding:
-    """The result of one check.
-
-    ``remedy`` is SQL that can be run on the primary as it is, because its other steps are comments. For a cluster, it
-    can also be a command or YAML of the manager.
-    """
-
-    name: str
-    level: Level
-    detail: str
-    remedy: str = ""
-
-
 def judge(
     facts: Facts,
     *,
@@ -72,7 +50,7 @@ def judge(
     snapshot_interval: timedelta | None = None,
     agents: tuple[str, ...] = (),
     awaited: tuple[str, ...] = (),
-) -> list[PreflightFinding]:
+) -> list[Finding]:
     """Check the primary's facts against the rules for one server, and return a finding for each, passed or not.
 
     The findings are in the best order for solving them. `judge_cluster` has the rules for a cluster.
@@ -105,7 +83,7 @@ def names_remedy(facts: Facts, agents: Iterable[str], us: str) -> str:
 # --- the server and our role ---
 
 
-def _primary(facts: Facts) -> Iterator[PreflightFinding]:
+def _primary(facts: Facts) -> Iterator[Finding]:
     """Check that the server has a supported version, takes writes, and is reached without a pooler."""
     version = facts.settings["server_version"].split()[0]
     remedy = f"-- PostgreSQL {MAJORS[0]} to {MAJORS[-1]} can be protected: pg_upgrade"
@@ -115,12 +93,13 @@ def _primary(facts: Facts) -> Iterator[PreflightFinding]:
         remedy = f"-- in threefold.toml: name every node of the {facts.manager} in [system] dsn"
     yield _finding(not facts.in_recovery, "primary", "it takes writes", "it is in recovery: a standby", remedy)
     if facts.pooled:
-        detail = "a pooler or proxy answers for the primary: the protection would depend on it"
+        cause = "a pooler or proxy answers for the primary"
+        effect = "the protection would depend on it"
         remedy = "-- in threefold.toml: name the host and port of PostgreSQL itself in [system] dsn"
-        yield PreflightFinding("connection pooler", Level.WARNING, detail, remedy)
+        yield Finding("connection-pooler", Severity.WARNING, cause, remedy, effect, subject="connection pooler")
 
 
-def _rights(facts: Facts) -> Iterator[PreflightFinding]:
+def _rights(facts: Facts) -> Iterator[Finding]:
     """Check that our role may replicate, has pg_monitor, and may read the rules of pg_hba.conf."""
     role, who = identifier(facts.role), facts.role
     yield _finding(
@@ -130,22 +109,25 @@ def _rights(facts: Facts) -> Iterator[PreflightFinding]:
         facts.monitor,
         "monitoring",
         f"{who} sees the server's settings and statistics",
-        f"{who} lacks pg_monitor: this check and `threefold status` cannot see everything",
+        f"{who} lacks pg_monitor",
         f"GRANT pg_monitor TO {role};",
-        otherwise=Level.WARNING,
+        warning="this check and `threefold status` cannot see everything",
     )
     if not facts.reads_rules:
-        detail = f"{who} may not read the rules: their changes after a snapshot are not recovered"
-        yield PreflightFinding("pg_hba.conf", Level.WARNING, detail, grant_rules(who))
+        cause = f"{who} may not read the rules"
+        effect = "their changes after a snapshot are not recovered"
+        yield Finding("access-rules", Severity.WARNING, cause, grant_rules(who), effect, subject="pg_hba.conf")
 
 
-def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[PreflightFinding]:
+def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[Finding]:
     """Check wal_level, and that enough WAL senders and replication slots are free for Threefold's processes."""
     level = facts.settings["wal_level"]
     if level in {"replica", "logical"}:
-        yield PreflightFinding("wal_level", Level.FINE, f"wal_level is {level}")
+        yield Finding("wal-severity", Severity.OK, f"wal_level is {level}", subject="wal_level")
     else:
-        yield _set(facts, "wal_level", Level.FAILED, f"{level} omits data that recovery needs", "replica", restart=True)
+        yield _set(
+            facts, "wal_level", Severity.CRITICAL, f"{level} omits data that recovery needs", "replica", restart=True
+        )
     absent = sum(not _streams(facts, each) for each in agents)  # each needs a sender and a temporary slot
     own_senders = 1 if _streams(facts, us) else 2  # one for a base backup, and one for the DRaaS server if it is absent
     own_slots = 0 if facts.slot in facts.slots else 1
@@ -155,16 +137,16 @@ def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[Prefli
     ):
         limit = int(facts.settings[name])
         if limit - used >= needed:
-            yield PreflightFinding(name, Level.FINE, f"{used} of {limit} in use")
+            yield Finding(slug(name), Severity.OK, f"{used} of {limit} in use", subject=name)
         else:
-            detail = f"{used} of {limit} in use, and {needed} more needed"
-            yield _set(facts, name, Level.FAILED, detail, str(used + needed + 2), restart=True)
+            cause = f"{used} of {limit} in use, and {needed} more needed"
+            yield _set(facts, name, Severity.CRITICAL, cause, str(used + needed + 2), restart=True)
 
 
 # --- whether commits wait, and for what ---
 
 
-def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool) -> Iterator[PreflightFinding]:
+def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool) -> Iterator[Finding]:
     """Check that synchronous_standby_names makes every commit wait for the DRaaS server and the files ``agents``.
 
     It also warns if commits wait for a standby of ours that is not connected.
@@ -178,32 +160,37 @@ def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool)
     note = f". {replaced}" if replaced else ""
     unready = " and ".join(f"`{agent_command(each)}`" for each in agents if not _confirms(facts, each))
     later = f"; change this once {unready} confirms, or they hang" if unready else ""
-    broken = Level.FAILED if sync else Level.WARNING
+    broken = Severity.CRITICAL if sync else Severity.WARNING
     if not our_ack_is_required(names, us):
         if us.lower() in listed or ("*" in names and (streams or facts.manager is None)):
-            detail = "lets a commit return once another standby confirms it, before it is on two storage servers"
-            yield PreflightFinding(name, broken, f"{names!r} {detail}{later}{note}", wanted)
+            cause = "lets a commit return once another standby confirms it, before it is on two storage servers"
+            yield Finding("standby-names-bypass", broken, f"{names!r} {cause}{later}{note}", wanted, subject=name)
         elif streams:
-            yield PreflightFinding(name, broken, f"commits do not wait for Threefold{later}{note}", wanted)
+            yield Finding(
+                "standby-names", broken, f"commits do not wait for Threefold{later}{note}", wanted, subject=name
+            )
         else:
             once = "`threefold protect` streams" + (f" and {unready} confirms" if unready else "")
-            detail = f"commits do not wait for Threefold yet; change this once {once}, or they hang{note}"
-            yield PreflightFinding(name, Level.WARNING, detail, wanted)
+            cause = f"commits do not wait for Threefold yet; change this once {once}, or they hang{note}"
+            yield Finding("standby-names", Severity.WARNING, cause, wanted, subject=name)
         return
     if unlisted := [each for each in agents if each not in listed]:
-        detail = f"commits do not wait for the files of {', '.join(unlisted)}{later}"
-        yield PreflightFinding(name, Level.WARNING, detail, wanted)
+        cause = f"commits do not wait for the files of {', '.join(unlisted)}{later}"
+        yield Finding("standby-names-files", Severity.WARNING, cause, wanted, subject=name)
     else:
-        yield PreflightFinding(name, Level.FINE, f"every commit waits for {' and '.join((us, *agents))}")
+        yield Finding(
+            "standby-names", Severity.OK, f"every commit waits for {' and '.join((us, *agents))}", subject=name
+        )
     if not streams:
-        detail = f"every commit waits for {us}, which is not connected: commits hang until `threefold protect` runs"
-        yield PreflightFinding("standby", Level.WARNING, detail, "-- shell: threefold protect")
+        cause = f"every commit waits for {us}, which is not connected"
+        effect = "commits hang until `threefold protect` runs"
+        yield Finding(
+            f"standby-absent/{us}", Severity.WARNING, cause, "-- shell: threefold protect", effect, subject="standby"
+        )
     yield from _listed_agents(facts, listed, agents, wanted)
 
 
-def _listed_agents(
-    facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...], wanted: str
-) -> Iterator[PreflightFinding]:
+def _listed_agents(facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...], wanted: str) -> Iterator[Finding]:
     """Check each files agent in synchronous_standby_names: it has to be configured, connected, and confirming.
 
     ``agents`` are those that commits are meant to wait for, and ``wanted`` is the remedy that lists only them.
@@ -211,18 +198,29 @@ def _listed_agents(
     for agent in dict.fromkeys(each for each in listed if each.startswith(FILES_STANDBY)):
         connected = _streams(facts, agent)
         if agent not in agents:
-            detail = f"every commit waits for {agent}, but no [[files]] here waits for that agent"
-            level, effect = (Level.WARNING, "") if connected else (Level.FAILED, ": commits hang")
-            yield PreflightFinding("synchronous_standby_names", level, detail + effect, wanted)
+            cause = f"every commit waits for {agent}, but no [[files]] here waits for that agent"
+            severity, effect = (Severity.WARNING, "") if connected else (Severity.CRITICAL, "commits hang")
+            yield Finding(
+                f"standby-unknown/{agent}", severity, cause, wanted, effect, subject="synchronous_standby_names"
+            )
         elif not connected:
-            detail = f"every commit waits for {agent}, which is not connected: commits hang until it runs"
-            yield PreflightFinding("standby", Level.WARNING, detail, f"-- shell: {agent_command(agent)}")
+            cause = f"every commit waits for {agent}, which is not connected"
+            effect = "commits hang until it runs"
+            yield Finding(
+                f"standby-absent/{agent}",
+                Severity.WARNING,
+                cause,
+                f"-- shell: {agent_command(agent)}",
+                effect,
+                subject="standby",
+            )
         elif not _confirms(facts, agent):
-            detail = f"every commit waits for {agent}, which has not confirmed yet: commits hang until its scan ends"
-            yield PreflightFinding("standby", Level.WARNING, detail)
+            cause = f"every commit waits for {agent}, which has not confirmed yet"
+            effect = "commits hang until its scan ends"
+            yield Finding(f"standby-scanning/{agent}", Severity.WARNING, cause, consequence=effect, subject="standby")
 
 
-def _shared_names(facts: Facts, us: str) -> Iterator[PreflightFinding]:
+def _shared_names(facts: Facts, us: str) -> Iterator[Finding]:
     """Fail the check if two connected standbys share our name or another name in synchronous_standby_names.
 
     PostgreSQL counts connections: a second one with any listed name can confirm in the place of ours.
@@ -230,9 +228,12 @@ def _shared_names(facts: Facts, us: str) -> Iterator[PreflightFinding]:
     for name in dict.fromkeys((us.lower(), *listed_standbys(facts.settings["synchronous_standby_names"]))):
         same = sum(each.state not in {"startup", "backup"} for each in _named(facts, name))
         if same > 1:
-            detail = f"{same} standbys have the application_name {name}: they can confirm commits in our place"
+            cause = f"{same} standbys have the application_name {name}"
+            effect = "they can confirm commits in our place"
             remedy = "-- give the others another application_name"
-            yield PreflightFinding("application_name", Level.FAILED, detail, remedy)
+            yield Finding(
+                f"standby-name-shared/{name}", Severity.CRITICAL, cause, remedy, effect, subject="application_name"
+            )
 
 
 def _named(facts: Facts, name: str) -> list[StandbyFacts]:
@@ -253,49 +254,49 @@ def _confirms(facts: Facts, name: str) -> bool:
 _HANGS = "waits until a standby has replayed the commit, which storage servers never do: every commit would hang"
 _LOCAL = "waits at most for the primary's own disk: the last commits are lost with the site"
 _SYNC = {
-    "on": (Level.FINE, "commits wait until they are on two storage servers"),
-    "remote_write": (Level.WARNING, "has the same effect with durability = sync, but would not with async"),
+    "on": (Severity.OK, "commits wait until they are on two storage servers"),
+    "remote_write": (Severity.WARNING, "has the same effect with durability = sync, but would not with async"),
 }
 _ASYNC = {
-    "remote_write": (Level.FINE, "commits wait only while the storage servers are more than max_lag behind"),
-    "on": (Level.WARNING, "waits until each commit is on two storage servers, as durability = sync does"),
+    "remote_write": (Severity.OK, "commits wait only while the storage servers are more than max_lag behind"),
+    "on": (Severity.WARNING, "waits until each commit is on two storage servers, as durability = sync does"),
 }
 
 
-def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[PreflightFinding]:
+def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
     """Check that synchronous_commit suits the durability, on the server and in each role's or database's override."""
     name, wanted = "synchronous_commit", "on" if sync else "remote_write"
     known = (_SYNC if sync else _ASYNC) | {
-        "remote_apply": (Level.FAILED, _HANGS),
-        "local": (Level.FAILED, _LOCAL),
-        "off": (Level.FAILED, _LOCAL),
+        "remote_apply": (Severity.CRITICAL, _HANGS),
+        "local": (Severity.CRITICAL, _LOCAL),
+        "off": (Severity.CRITICAL, _LOCAL),
     }
     for override, value in _values(facts, name):
-        level, meaning = known.get(canonical(value), (Level.WARNING, "is unknown to this version of Threefold"))
+        severity, meaning = known.get(canonical(value), (Severity.WARNING, "is unknown to this version of Threefold"))
         if override is None:
-            detail = f"{value}: {meaning}"
+            cause = f"{value}: {meaning}"
             yield (
-                PreflightFinding(name, level, detail)
-                if level is Level.FINE
-                else _set(facts, name, level, detail, wanted)
+                Finding(slug(name), severity, cause, subject=name)
+                if severity is Severity.OK
+                else _set(facts, name, severity, cause, wanted)
             )
-        elif level is not Level.FINE:
+        elif severity is not Severity.OK:
             # This may be intended, for example for an import that can be repeated: only a value that hangs fails.
-            level = Level.FAILED if canonical(value) == "remote_apply" else Level.WARNING
-            yield _overridden(override, level, f"{value} {meaning}")
+            severity = Severity.CRITICAL if canonical(value) == "remote_apply" else Severity.WARNING
+            yield _overridden(override, severity, f"{value} {meaning}")
 
 
-def _cut_commits(facts: Facts) -> Iterator[PreflightFinding]:
+def _cut_commits(facts: Facts) -> Iterator[Finding]:
     """Warn about a statement_timeout or transaction_timeout, which can interrupt a COMMIT that waits."""
     for name in ("statement_timeout", "transaction_timeout"):
         for override, value in _values(facts, name):
             if re.fullmatch(r"0\s*[a-z]*", value):
                 continue
-            detail = f"{value} can interrupt a COMMIT that waits: its changes become visible without being confirmed"
+            cause = f"{value} can interrupt a COMMIT that waits: its changes become visible without being confirmed"
             if override is None:
-                yield _set(facts, name, Level.WARNING, detail, "0")
+                yield _set(facts, name, Severity.WARNING, cause, "0")
             else:
-                yield _overridden(override, Level.WARNING, detail)
+                yield _overridden(override, Severity.WARNING, cause)
 
 
 # --- data safety on the primary, and WAL kept for the replication slot ---
@@ -308,117 +309,131 @@ _CHECKSUMS = {
 }
 
 
-def _safety_of_pages(facts: Facts) -> Iterator[PreflightFinding]:
+def _safety_of_pages(facts: Facts) -> Iterator[Finding]:
     """Check the settings that protect the primary's own pages: fsync, full_page_writes and data_checksums."""
     for name, danger in (
         ("fsync", "a crash of the primary's machine damages its files"),
         ("full_page_writes", "a crash leaves half-written pages, which WAL cannot repair"),
     ):
         if facts.settings[name] == "on":
-            yield PreflightFinding(name, Level.FINE, f"{name} is on")
+            yield Finding(slug(name), Severity.OK, f"{name} is on", subject=name)
         else:
-            yield _set(facts, name, Level.FAILED, f"off: {danger}", "on")
+            yield _set(facts, name, Severity.CRITICAL, f"off: {danger}", "on")
     yield _finding(
         facts.settings["data_checksums"] == "on",
         "data_checksums",
         "data_checksums is on",
-        "off: damage on the primary's disk is copied into snapshots unnoticed",
+        "off",
         _CHECKSUMS[facts.manager.tool if facts.manager else None],
-        otherwise=Level.WARNING,
+        warning="damage on the primary's disk is copied into snapshots unnoticed",
     )
 
 
-def _slot_and_link(facts: Facts) -> Iterator[PreflightFinding]:
+def _slot_and_link(facts: Facts) -> Iterator[Finding]:
     """Check wal_sender_timeout, and the settings that limit how long our replication slot keeps its WAL."""
     name, timeout_ms = "wal_sender_timeout", int(facts.settings.get("wal_sender_timeout", -1))
     if timeout_ms < 0:
-        detail = "the server's value is unknown, because the role overrides it"
-        yield PreflightFinding(name, Level.WARNING, detail, f"ALTER ROLE {identifier(facts.role)} RESET {name};")
+        cause = "the server's value is unknown, because the role overrides it"
+        yield Finding(
+            slug(name), Severity.WARNING, cause, f"ALTER ROLE {identifier(facts.role)} RESET {name};", subject=name
+        )
     elif timeout_ms == 0:
-        yield _set(facts, name, Level.WARNING, "0: a connection that broke silently occupies the slot for hours", "60s")
+        yield _set(
+            facts, name, Severity.WARNING, "0: a connection that broke silently occupies the slot for hours", "60s"
+        )
     elif timeout_ms < _MIN_WAL_SENDER_TIMEOUT_MS:
-        yield _set(facts, name, Level.WARNING, f"{timeout_ms} ms: a short delay ends the stream", "60s")
+        yield _set(facts, name, Severity.WARNING, f"{timeout_ms} ms: a short delay ends the stream", "60s")
     else:
-        yield PreflightFinding(name, Level.FINE, f"{timeout_ms // 1000} s")
+        yield Finding(slug(name), Severity.OK, f"{timeout_ms // 1000} s", subject=name)
     name, keep_mb = "max_slot_wal_keep_size", int(facts.settings["max_slot_wal_keep_size"])
     if keep_mb < 0:
-        detail = "no limit: while Threefold is down, WAL fills the primary's disk; choose a size that it can spare"
-        yield _set(facts, name, Level.WARNING, detail, "50GB")
+        cause = "no limit: while Threefold is down, WAL fills the primary's disk; choose a size that it can spare"
+        yield _set(facts, name, Severity.WARNING, cause, "50GB")
     elif keep_mb < _MIN_SLOT_KEEP_MB:
-        detail = f"{keep_mb} MB: after a short outage of Threefold the slot is lost, and protect takes a new snapshot"
-        yield _set(facts, name, Level.WARNING, detail, "50GB")
+        cause = f"{keep_mb} MB: after a short outage of Threefold the slot is lost, and protect takes a new snapshot"
+        yield _set(facts, name, Severity.WARNING, cause, "50GB")
     else:
-        yield PreflightFinding(name, Level.FINE, f"at most {keep_mb // 1024} GB of WAL are kept for Threefold")
+        yield Finding(
+            slug(name), Severity.OK, f"at most {keep_mb // 1024} GB of WAL are kept for Threefold", subject=name
+        )
     name = "idle_replication_slot_timeout"
     if facts.settings.get(name, "0") != "0":
-        detail = "after an outage of Threefold of this length the slot is lost, and protect takes a new snapshot"
-        yield _set(facts, name, Level.WARNING, detail, "0")
+        cause = "after an outage of Threefold of this length the slot is lost, and protect takes a new snapshot"
+        yield _set(facts, name, Severity.WARNING, cause, "0")
 
 
-def _pending(facts: Facts) -> Iterator[PreflightFinding]:
+def _pending(facts: Facts) -> Iterator[Finding]:
     """Warn about changed settings that take effect only after a restart."""
     if facts.pending_restart:
         names = ", ".join(facts.pending_restart)
-        yield PreflightFinding(
-            "restart",
-            Level.WARNING,
+        yield Finding(
+            "pending-restart",
+            Severity.WARNING,
             f"changed, but not in force until a restart: {names}",
             advice.restart_nodes(facts.manager),
+            subject="restart",
         )
 
 
 # --- what a recovery restores, and the programs that it needs ---
 
 
-def _contents(facts: Facts) -> Iterator[PreflightFinding]:
+def _contents(facts: Facts) -> Iterator[Finding]:
     """Report what matters for a recovery in the databases' contents, such as unlogged tables and invalid indexes.
 
     It also names unreadable databases, tablespaces, WAL archiving and the total size.
     """
     for database in facts.databases:
         if database.unseen:
-            detail = f"database {database.name} could not be checked: {database.unseen}"
+            cause = f"database {database.name} could not be checked: {database.unseen}"
             remedy = f"GRANT CONNECT ON DATABASE {identifier(database.name)} TO {identifier(facts.role)};"
-            yield PreflightFinding("databases", Level.WARNING, detail, remedy)
+            yield Finding(f"database-unchecked/{database.name}", Severity.WARNING, cause, remedy, subject="databases")
         if database.unlogged:
-            detail = f"unlogged tables of {database.name} are empty after a recovery: {_first_names(database.unlogged)}"
+            cause = f"unlogged tables of {database.name} are empty after a recovery: {_first_names(database.unlogged)}"
             remedy = "\n".join(f"ALTER TABLE {table} SET LOGGED;" for table in database.unlogged)
-            yield PreflightFinding("unlogged tables", Level.WARNING, detail, remedy)
-        if indexes := database.invalid_indexes:
-            detail = (
-                f"unique indexes of {database.name} are invalid, and may accept duplicates: {_first_names(indexes)}"
+            yield Finding(
+                f"unlogged-tables/{database.name}", Severity.WARNING, cause, remedy, subject="unlogged tables"
             )
+        if indexes := database.invalid_indexes:
+            cause = f"unique indexes of {database.name} are invalid, and may accept duplicates: {_first_names(indexes)}"
             remedy = "\n".join(f"REINDEX INDEX {index};" for index in indexes)
-            yield PreflightFinding("invalid indexes", Level.WARNING, detail, remedy)
+            yield Finding(
+                f"invalid-indexes/{database.name}", Severity.WARNING, cause, remedy, subject="invalid indexes"
+            )
     if facts.tablespaces:
-        yield PreflightFinding("tablespaces", Level.FINE, f"included in snapshots: {_first_names(facts.tablespaces)}")
+        yield Finding(
+            "tablespaces",
+            Severity.OK,
+            f"included in snapshots: {_first_names(facts.tablespaces)}",
+            subject="tablespaces",
+        )
     if facts.settings["archive_mode"] != "off":
-        detail = "WAL is archived elsewhere as well; a recovered copy does not archive there"
-        yield PreflightFinding("archive_mode", Level.FINE, detail)
+        cause = "WAL is archived elsewhere as well; a recovered copy does not archive there"
+        yield Finding("archive-mode", Severity.OK, cause, subject="archive_mode")
     if facts.size_bytes is not None:
-        yield PreflightFinding("size", Level.FINE, f"{facts.size_bytes / 1e9:.2f} GB")
+        yield Finding("size", Severity.OK, f"{facts.size_bytes / 1e9:.2f} GB", subject="size")
 
 
-def _wal_summaries(facts: Facts, snapshot_interval: timedelta) -> Iterator[PreflightFinding]:
+def _wal_summaries(facts: Facts, snapshot_interval: timedelta) -> Iterator[Finding]:
     """Check that the primary keeps the WAL summaries with which a snapshot reads only the changed blocks."""
     name = "summarize_wal"
     if name not in facts.settings:
         return
     if facts.settings[name] != "on":
-        detail = "off: every snapshot reads the whole database"
+        cause = "off: every snapshot reads the whole database"
         small = facts.size_bytes is not None and facts.size_bytes < _MIN_INCREMENTAL_BYTES
         yield (
-            PreflightFinding(name, Level.FINE, f"{detail}, which is small")
+            Finding(slug(name), Severity.OK, f"{cause}, which is small", subject=name)
             if small
-            else _set(facts, name, Level.WARNING, detail, "on")
+            else _set(facts, name, Severity.WARNING, cause, "on")
         )
         return
-    yield PreflightFinding(name, Level.FINE, "on: snapshots read only the changed blocks")
+    yield Finding(slug(name), Severity.OK, "on: snapshots read only the changed blocks", subject=name)
     name = "wal_summary_keep_time"
     minutes = int(facts.settings[name])  # 0: for ever
     if minutes and timedelta(minutes=minutes) <= snapshot_interval:
-        detail = f"{minutes} min: WAL summaries expire before the next snapshot, which then reads the whole database"
-        yield _set(facts, name, Level.WARNING, detail, f"{max(10, 2 * snapshot_interval.days + 2)}d")
+        cause = f"{minutes} min: WAL summaries expire before the next snapshot, which then reads the whole database"
+        yield _set(facts, name, Severity.WARNING, cause, f"{max(10, 2 * snapshot_interval.days + 2)}d")
 
 
 # --- helpers ---
@@ -434,25 +449,38 @@ def _values(facts: Facts, name: str) -> Iterator[tuple[Override | None, str]]:
     yield from ((override, override.value) for override in facts.overrides if override.name == name)
 
 
-def _finding(
-    good: bool, name: str, fine: str, otherwise_detail: str, remedy: str, *, otherwise: Level = Level.FAILED
-) -> PreflightFinding:
-    """Build a good finding with the text ``fine`` if ``good`` is true, and otherwise a bad one with its remedy."""
-    return (
-        PreflightFinding(name, Level.FINE, fine)
-        if good
-        else PreflightFinding(name, otherwise, otherwise_detail, remedy)
-    )
+def _finding(good: bool, name: str, fine: str, cause: str, remedy: str, *, warning: str = "") -> Finding:
+    """Build a good finding with the text ``fine`` if ``good`` is true, and otherwise a bad one with its remedy.
+
+    A bad one fails the check, unless ``warning`` gives its milder consequence.
+    """
+    if good:
+        return Finding(slug(name), Severity.OK, fine, subject=name)
+    return Finding(slug(name), Severity.WARNING if warning else Severity.CRITICAL, cause, remedy, warning, name)
 
 
-def _set(facts: Facts, name: str, level: Level, detail: str, value: str, *, restart: bool = False) -> PreflightFinding:
-    """Build a finding whose remedy sets the server's setting ``name`` to ``value``."""
-    return PreflightFinding(name, level, detail, advice.change(facts.manager, {name: value}, restart=restart))
+def _set(facts: Facts, name: str, severity: Severity, text: str, value: str, *, restart: bool = False) -> Finding:
+    """Build a finding whose remedy sets the server's setting ``name`` to ``value``.
+
+    ``text`` has the cause and, after a colon, any consequence: "off: every snapshot reads the whole database".
+    """
+    cause, _, effect = text.partition(": ")
+    remedy = advice.change(facts.manager, {name: value}, restart=restart)
+    return Finding(slug(name), severity, cause, remedy, effect, name)
 
 
-def _overridden(override: Override, level: Level, detail: str) -> PreflightFinding:
+def _overridden(override: Override, severity: Severity, text: str) -> Finding:
     """Build a finding about a role's or database's override of a setting, whose remedy removes the override."""
-    return PreflightFinding(f"{override.name} of {override.whose}", level, detail, override.reset)
+    cause, _, effect = text.partition(": ")
+    scope = f"{override.role or 'all'}@{override.database or 'all'}"
+    return Finding(
+        f"{slug(override.name)}/{scope}",
+        severity,
+        cause,
+        override.reset,
+        effect,
+        subject=f"{override.name} of {override.whose}",
+    )
 
 
 def _first_names(names: Iterable[str], max_names: int = 5) -> str:

@@ -3,35 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
-from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.forecast import Forecast
 from threefold.engine.health.primary_facts import Facts
+from threefold.kernel.finding import Finding, Severity
 
 
-def of_forecast(forecast: Forecast) -> Iterator[PreflightFinding]:
+def of_forecast(forecast: Forecast) -> Iterator[Finding]:
     """Turn each predicted failure of a forecast, such as an expiring certificate, into a warning."""
     for subject, reason in forecast.items():
         if reason is not None:
-            yield PreflightFinding(subject.partition("/")[0], Level.WARNING, reason.text, reason.hint)
+            yield replace(reason, severity=Severity.WARNING, subject=subject.partition("/")[0])
 
 
-def of_guard(facts: Facts, awaited: int) -> Iterator[PreflightFinding]:
+def of_guard(facts: Facts, awaited: int) -> Iterator[Finding]:
     """Warn if the guard could not work on this primary, for lack of pg_monitor or of free WAL senders.
 
     It needs a WAL sender for each of the ``awaited`` standbys, and one more to replace a frozen guard.
     """
     if not facts.monitor:
-        detail = f"the guard cannot see which commits wait: {facts.role} lacks pg_monitor"
-        yield PreflightFinding("max_wait", Level.WARNING, detail, "see the finding about monitoring")
+        cause = f"the guard cannot see which commits wait: {facts.role} lacks pg_monitor"
+        yield Finding(
+            "guard-monitoring", Severity.WARNING, cause, "see the finding about monitoring", subject="max_wait"
+        )
     if (limit := int(facts.settings["max_wal_senders"])) < (needed := max(facts.wal_senders, awaited) + awaited + 1):
-        detail = f"the guard may be unable to connect: max_wal_senders is {limit}, and {needed} are needed"
-        yield PreflightFinding("max_wait", Level.WARNING, detail, f"set max_wal_senders to {needed + 2}, and restart")
+        cause = f"the guard may be unable to connect: max_wal_senders is {limit}, and {needed} are needed"
+        yield Finding(
+            "guard-wal-senders",
+            Severity.WARNING,
+            cause,
+            f"set max_wal_senders to {needed + 2}, and restart",
+            subject="max_wait",
+        )
 
 
-SPOOL_WITH_FILES = PreflightFinding(
-    "without_quorum",
-    Level.WARNING,
-    "the spool does not hold files: without two stores, the first upload makes all commits wait",
+SPOOL_WITH_FILES = Finding(
+    "spool-without-files",
+    Severity.WARNING,
+    "the spool does not hold files",
     'max_wait = "30s" in [system]',
+    "without two stores, the first upload makes all commits wait",
+    subject="without_quorum",
 )

@@ -167,8 +167,8 @@ async def _create_log(
     proofs = await asyncio.gather(*(probe(stores[name], clock) for name in statuses.uninitialised))
     for name, proof in zip(statuses.uninitialised, proofs, strict=True):
         if not proof.passed:
-            failed = next(finding for finding in proof.findings if not finding.passed)
-            raise Refused(f"{name} may not vote: {failed.name}: {failed.detail}", hint=failed.hint)
+            failed = next(finding for finding in proof.findings if finding.is_fault)
+            raise Refused(f"{name} may not vote: {failed.subject}: {failed.text}", hint=failed.remedy)
         report("store probed", store=name, create_p50_ms=round(proof.create_p50 * 1000, 1))
     ours = next(
         iter(statuses.members.values()),

@@ -217,7 +217,7 @@ class JoiningStore:
         if not self._probed:
             proof = await probe(self.target, self.clock)
             if not proof.passed:
-                self.refused = proof.findings[0].passed  # the store answers, so retrying would not help
+                self.refused = proof.answers  # the store answers, so retrying would not help
                 self._set_reason(proof.refusal)
                 return False
             self._probed = True

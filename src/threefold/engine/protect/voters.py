@@ -173,7 +173,7 @@ class Voters:
         else:
             proof = await probe(store, self._deps.clock)
             if not proof.passed:
-                if proof.findings[0].passed:  # the store answers, so the failure is not a matter of reachability
+                if proof.answers:  # the store answers, so the failure is not a matter of reachability
                     self._refuse(name, proof.refusal)
                 return
             try:

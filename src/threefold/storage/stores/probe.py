@@ -26,6 +26,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding_format import slug
 from threefold.storage.stores import hints
 from threefold.storage.stores.retrying import RetryingStore
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ObjectStore, Page, Unknown
@@ -48,33 +50,28 @@ _PERMISSIONS_HINT = (
 
 
 @dataclass(frozen=True, slots=True)
-class ProbeFinding:
-    """The result of one test."""
-
-    name: str
-    passed: bool
-    detail: str
-    hint: str = ""
-
-
-@dataclass(frozen=True, slots=True)
 class ProbeReport:
     """All findings for one store, and the latency of creates of 8 kB in seconds (0 if none succeeded)."""
 
     store: str
-    findings: tuple[ProbeFinding, ...]
+    findings: tuple[Finding, ...]
     create_p50: float
     create_p99: float
 
     @property
     def passed(self) -> bool:
         """Return whether the store has passed every test of the probe."""
-        return all(finding.passed for finding in self.findings)
+        return not any(finding.is_fault for finding in self.findings)
+
+    @property
+    def answers(self) -> bool:
+        """Return whether the store has passed the first test: it can be read and written."""
+        return not self.findings[0].is_fault
 
     @property
     def refusal(self) -> str:
         """Return one line that says why the store has failed the probe, or "" if it has passed."""
-        return "; ".join(finding.detail for finding in self.findings if not finding.passed)
+        return "; ".join(finding.text for finding in self.findings if finding.is_fault)
 
 
 async def probe(store: ObjectStore, clock: Clock) -> ProbeReport:
@@ -95,23 +92,17 @@ def _places(_: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
 async def _run_tests(store: ObjectStore, clock: Clock) -> ProbeReport:
     """Run the tests of one probe in order, delete their objects, and build the report."""
     tests = _Probe(store, clock)
-    findings: list[ProbeFinding] = []
+    findings: list[Finding] = []
     try:
         for name, attempt in tests.test_cases():
-            findings.append(await _run_test(name, attempt))
-            if name == "answers" and not findings[-1].passed:
+            findings.append(await _run_test(store.name, name, attempt))
+            if name == "answers" and findings[-1].is_fault:
                 break  # the other tests need a store that answers
     finally:
         leftover = await store.delete(sorted(tests.written))
-    if leftover is not None and findings[0].passed:
-        findings.append(
-            ProbeFinding(
-                "clean up",
-                passed=False,
-                detail=leftover.reason,
-                hint=getattr(leftover, "hint", "") or _PERMISSIONS_HINT,
-            )
-        )
+    if leftover is not None and not findings[0].is_fault:
+        remedy = getattr(leftover, "hint", "") or _PERMISSIONS_HINT
+        findings.append(_finding(store.name, "clean up", Severity.CRITICAL, leftover.reason, remedy))
     took = sorted(tests.took)
     return ProbeReport(
         store.name,
@@ -129,12 +120,17 @@ class _TestFailed(Exception):
         self.hint = hint
 
 
-async def _run_test(name: str, attempt: Callable[[], Awaitable[str]]) -> ProbeFinding:
+async def _run_test(store: str, name: str, attempt: Callable[[], Awaitable[str]]) -> Finding:
     """Run one test of the probe, and convert its description or its failure to a finding."""
     try:
-        return ProbeFinding(name, passed=True, detail=await attempt())
+        return _finding(store, name, Severity.OK, await attempt())
     except _TestFailed as broken:
-        return ProbeFinding(name, passed=False, detail=str(broken), hint=broken.hint)
+        return _finding(store, name, Severity.CRITICAL, str(broken), broken.hint)
+
+
+def _finding(store: str, test: str, severity: Severity, cause: str, remedy: str = "") -> Finding:
+    """Build the result of one test, with an id such as "store-create-once/S1"."""
+    return Finding(f"store-{slug(test)}/{store}", severity, cause, remedy, subject=test)
 
 
 class _Probe:

@@ -59,6 +59,6 @@ async def _look(coverage: Coverage, dsn: str, clock: Clock) -> ApplicationsSeen:
     notes = list(coverage.not_recognised(found.unseen))
     for text, error in coverage.not_counted(counted):
         notes.append(f"{text}; {_MORE_TIME if isinstance(error, Unavailable) else error.hint}")
-    notes += [each.detail for each in written_after_row(found.applications)] if coverage.sets else []
+    notes += [each.text for each in written_after_row(found.applications)] if coverage.sets else []
     gaps = (*coverage.missing_keys(found.applications), *coverage.files_elsewhere(counted))
     return ApplicationsSeen(found.applications, gaps, tuple(notes))
