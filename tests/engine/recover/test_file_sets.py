@@ -27,6 +27,10 @@ from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER, Destination
 from threefold.engine.recover.plan.targets import Immediate, Latest
 from threefold.engine.recover.reuse.outdated import has_gone_on
+from threefold.engine.recover.verification.findings import (
+    costs_recovery,
+    store_of,
+)
 from threefold.engine.recover.verification.verify import VerifyReport
 from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -277,7 +281,7 @@ def test_a_folder_inside_the_database_is_refused(tmp_path: Path) -> None:
 async def _verified(written: WrittenSet, *, deep: bool) -> list[tuple[str, bool, str]]:
     report = VerifyReport()
     await verify_set(written.stores, report, NoProgress(), deep=deep)
-    return [(each.store, each.costs_recovery, each.what) for each in report.problems]
+    return [(store_of(each), costs_recovery(each), each.text) for each in report.problems]
 
 
 @pytest.mark.parametrize("compacted", [False, True])

@@ -29,6 +29,9 @@ from tests.support.waiting import HANG_S, delay, next_poll
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.request import RecoveryRequest, ServerOptions
 from threefold.engine.recover.run import recover
+from threefold.engine.recover.verification.findings import (
+    store_of,
+)
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import BadInput, Damaged, Refused
 from threefold.kernel.progress import NoProgress
@@ -82,7 +85,7 @@ async def test_damaged_copies_are_reported_and_replaced_by_others() -> None:
         vault = Vault(stores, KEYRING, CLOCK)
         report = await verify_stored(vault, log, NoProgress(), deep=True)
         assert report.restorable
-        assert {(problem.store, problem.key) for problem in report.problems} == {("S1", pack), ("S2", pack)}
+        assert {(store_of(problem), problem.subject) for problem in report.problems} == {("S1", pack), ("S2", pack)}
         assert report.wal_bytes_read > 0
         for name in ("S2", "S3"):
             damage(name, first.offset + 9)

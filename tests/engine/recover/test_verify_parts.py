@@ -29,4 +29,4 @@ async def test_the_newest_part_is_not_restorable_without_a_snapshot() -> None:
     await driver.run(start(scope, epoch, opening))
     report = await _verified(system)
     assert not report.restorable
-    assert [each.what.partition(",")[0] for each in report.problems] == ["the newest part of the log has no snapshot"]
+    assert [each.text.partition(",")[0] for each in report.problems] == ["the newest part of the log has no snapshot"]

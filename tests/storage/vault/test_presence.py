@@ -7,6 +7,9 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING, FaultyStore, three_stores
+from threefold.engine.recover.verification.findings import (
+    problem_record,
+)
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
@@ -54,7 +57,9 @@ async def test_a_pack_without_a_needed_chunk_does_not_count(by: str) -> None:
     presence = (await vault.presence({PACK: end}))[PACK]
     assert (presence.on, presence.absent) == ({"S2", "S3"}, {"S1"})
     report = await verify_stored(vault, NotFound("no log"), NoProgress(), deep=False)
-    assert [problem.store for problem in report.problems if problem.key == KEY] == ["S1"]
+    (found,) = [problem_record(each) for each in report.problems if each.subject == KEY]
+    assert (found["store"], found["key"], found["costs_recovery"]) == ("S1", KEY, False)
+    assert found["id"] == f"copy-missing/S1/{KEY}"
     damage("S2")
     assert await vault.known_chunks() == {}
 

@@ -10,6 +10,9 @@ from tests.support.storage.changing_database import DAY, ChangingDatabase, Unava
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, flip_bit
 from threefold.engine.recover.plan.log import open_quorum_log
+from threefold.engine.recover.verification.findings import (
+    costs_recovery,
+)
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.progress import NoProgress
@@ -50,7 +53,7 @@ async def test_a_damaged_revision_does_not_hide_the_previous_one(names: tuple[st
     assert (await vault.restorable(latest.id)).summary.id == old
     log = await open_quorum_log(vault.stores, KEYRING, system.clock, lambda _: None)
     proof = await verify_stored(vault, log, NoProgress(), deep=False)
-    assert not any(each.costs_recovery and key == each.key for each in proof.problems)
+    assert not any(costs_recovery(each) and key == each.subject for each in proof.problems)
     for store in stores.values():
         store.objects[snapshot_key(old)] = flip_bit(store.objects[snapshot_key(old)], 60)
     with pytest.raises((Damaged, NotFound)):

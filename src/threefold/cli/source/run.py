@@ -30,6 +30,7 @@ from threefold.engine.source.observation import observe
 from threefold.engine.source.session import message_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.finding_format import json_fields
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import log_event
 from threefold.kernel.words import plural
@@ -47,10 +48,13 @@ def check(given: CheckOptions) -> None:
     source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
     findings = _execute(preflight.check(source, finder, clock), output)
     findings += _execute(rehearsal.rehearse(source, finder, clock), output)
-    findings.sort(key=lambda each: not each.blocks)
-    problems = sum(each.blocks for each in findings)
+    findings.sort(key=lambda each: not each.is_fault)
+    problems = sum(each.is_fault for each in findings)
+    records = [
+        {"text": each.text, "hint": each.remedy, "blocks": each.is_fault, **json_fields(each)} for each in findings
+    ]
     output.result(
-        {"ready": not problems, "findings": [asdict(each) for each in findings]},
+        {"ready": not problems, "findings": records},
         *source_view.finding_lines(findings),
         f"[red]Not ready:[/] {plural(problems, 'problem')}." if problems else "[green]Ready[/] for a complete copy.",
     )
@@ -61,8 +65,8 @@ def init(given: InitOptions) -> None:
     output, found = given.output, given.settings
     source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
     for finding in _execute(preflight.check(source, finder, clock), output):
-        if finding.blocks:
-            raise Refused(finding.text, hint=f"{finding.hint}; `threefold source check` lists all problems")
+        if finding.is_fault:
+            raise Refused(finding.text, hint=f"{finding.remedy}; `threefold source check` lists all problems")
         output.warn(finding.text)
     with output.progress() as progress:
         _execute(Follower(source, finder, clock, log_event, progress).initialise(again=given.again), output)

@@ -16,15 +16,15 @@ if TYPE_CHECKING:  # `threefold status` loads these only with [source]
     from threefold.engine.source.assessment import CopyCondition
     from threefold.engine.source.config import SourceConfig
     from threefold.engine.source.promotion import Promotion
-    from threefold.engine.source.publication import SourceFinding
     from threefold.engine.source.rows.compare import TableComparison
+    from threefold.kernel.finding import Finding
 
 
-def finding_lines(findings: list[SourceFinding]) -> list[str]:
+def finding_lines(findings: list[Finding]) -> list[str]:
     lines = []
     for each in findings:
-        lines.append(f"{'[red]problem:[/]' if each.blocks else '[yellow]note:[/]'} {escape(each.text)}")
-        lines += [f"  [bold]hint:[/] {escape(each.hint)}"] if each.hint else []
+        lines.append(f"{'[red]problem:[/]' if each.is_fault else '[yellow]note:[/]'} {escape(each.text)}")
+        lines += [f"  [bold]hint:[/] {escape(each.remedy)}"] if each.remedy else []
     return lines
 
 

@@ -11,9 +11,15 @@ from threefold.assembly.bootstrap.components import Components
 from threefold.cli.shared.words import facts_table
 from threefold.cli.verify.options import VerifyOptions
 from threefold.engine.recover.plan.log import OpenLog, open_quorum_log
-from threefold.engine.recover.verification.verify import VerifyProblem, VerifyReport, verify_stored
+from threefold.engine.recover.verification.findings import (
+    costs_recovery,
+    problem_record,
+    store_of,
+)
+from threefold.engine.recover.verification.verify import VerifyReport, verify_stored
 from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import plural, sentence, size
 from threefold.storage.files.set_stores import SetStores, stored_sets
@@ -35,9 +41,9 @@ async def verify(given: VerifyOptions) -> None:
                 log = error
             report = await verify_stored(vault, log, progress, deep=given.deep)
             await _verify_files(parts, report, progress, deep=given.deep)
-    output.result(
-        {**asdict(report), "restorable": report.restorable}, _table(report), *_marked(report), _problems(report)
-    )
+    problems = [problem_record(each) for each in report.problems]
+    facts = {**asdict(report), "problems": problems, "restorable": report.restorable}
+    output.result(facts, _table(report), *_marked(report), _problems(report))
     if not report.restorable:
         raise Damaged("not everything that is stored can be restored", hint="the problems are listed above")
 
@@ -46,8 +52,8 @@ async def _verify_files(parts: Components, report: VerifyReport, progress: Progr
     try:
         names = {*await stored_sets(parts.stores), *(each.name for each in parts.settings.files)}
     except Unavailable as error:
-        known = bool(parts.settings.files)
-        report.problems.append(VerifyProblem("", "files", error.message, error.hint, costs_recovery=known))
+        severity = Severity.CRITICAL if parts.settings.files else Severity.WARNING
+        report.problems.append(Finding("unreadable/files", severity, error.message, error.hint, subject="files"))
         return
     for name in sorted(names):
         await verify_set(SetStores(parts.stores, parts.keyring, parts.clock, name), report, progress, deep=deep)
@@ -84,7 +90,7 @@ def _problems(report: VerifyReport) -> str:
         return "[green]Everything can be restored.[/]"
     lines = [f"{plural(len(report.problems), 'problem')}:"]
     for problem in report.problems:
-        severity = "[bold red]lost[/]" if problem.costs_recovery else "[yellow]copy[/]"
-        where = f"{problem.store} " if problem.store else ""
-        lines.append(f"  {severity} {where}{problem.key}: {escape(problem.what)}; {problem.remedy}")
+        severity = "[bold red]lost[/]" if costs_recovery(problem) else "[yellow]copy[/]"
+        where = f"{store_of(problem)} " if store_of(problem) else ""
+        lines.append(f"  {severity} {where}{problem.subject}: {escape(problem.text)}; {problem.remedy}")
     return "\n".join(lines)

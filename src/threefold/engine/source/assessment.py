@@ -145,7 +145,7 @@ def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
     if facts.state.problem:
         database = config.new_database if facts.building else config.database
         yield facts.state.problem, problem_hint(facts.state.statement, database)
-    yield from ((gap.text, gap.hint) for gap in facts.gaps)
+    yield from ((gap.text, gap.remedy) for gap in facts.gaps)
     if facts.building:
         loaded = f"{len(facts.tables) - len(facts.pending)} of {len(facts.tables)} tables"
         yield (

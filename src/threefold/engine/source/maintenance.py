@@ -81,7 +81,7 @@ class Maintenance:
         await self._record_problem()
         if not pending and self._copy.info.dbname == self._config.new_database:
             for gap in await self._publication.gaps(await catalog.tables(self._source, self._config)):
-                raise Refused(gap.text, hint=gap.hint)
+                raise Refused(gap.text, hint=gap.remedy)
             await sequences.copy_values(self._source, self._copy, self._config)
             raise CopyComplete
         return self._config.interval_s

@@ -13,12 +13,13 @@ from threefold.engine.source import catalog, standbys, state
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.databases import CopyDatabases
 from threefold.engine.source.identity import SourceIdentity, identify
-from threefold.engine.source.publication import Publication, SourceFinding
+from threefold.engine.source.publication import Publication
 from threefold.engine.source.session import APPLICATION, Session, message_of, on_copy, on_source
 from threefold.engine.source.state import CopyState, TrackedTable
 from threefold.engine.source.subscription import Subscription, slot_status
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding
 from threefold.kernel.sql_text import literal
 
 # The follower publishes its measurement as the name of its session, because a write would cost requests to the stores.
@@ -56,7 +57,7 @@ class CopyFacts:
     slot: Any = None  # from `slot_status`
     synchronous: bool = False  # every commit of the source needs this copy's confirmation
     schema_current: bool = False
-    gaps: list[SourceFinding] = field(default_factory=list)
+    gaps: list[Finding] = field(default_factory=list)
 
     @property
     def lag_s(self) -> float | None:

@@ -6,25 +6,15 @@ tables one by one, and a table joins it only with an identity.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import psycopg
 
 from threefold.engine.source import catalog
 from threefold.engine.source.catalog import Table
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.session import Session
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.report import Report
 from threefold.kernel.sql_text import identifier, literal
-
-
-@dataclass(frozen=True, slots=True)
-class SourceFinding:
-    """Something that the copy lacks or handles specially. ``blocks`` says that no complete copy is possible."""
-
-    text: str
-    hint: str = ""
-    blocks: bool = True
 
 
 def wants(table: Table, config: SourceConfig) -> bool:
@@ -58,13 +48,20 @@ class Publication:
         """Decide whether the table's rows are copied: they belong in the copy, and nothing prevents it."""
         return wants(table, self._config) and self._obstacle(table) is None
 
-    async def gaps(self, tables: list[Table]) -> list[SourceFinding]:
+    async def gaps(self, tables: list[Table]) -> list[Finding]:
         """Return a finding for each table, and for large objects, that cannot be copied and are not excluded."""
         found = [obstacle for table in tables if wants(table, self._config) and (obstacle := self._obstacle(table))]
         large_objects = await self._source.value("SELECT EXISTS (SELECT FROM pg_largeobject_metadata)")
         if large_objects and not self._config.exclude_large_objects:
             hint = "store them in bytea columns, or set exclude_large_objects = true in [source]"
-            found.append(SourceFinding("large objects are not copied: logical replication does not send them", hint))
+            found.append(
+                Finding(
+                    "source-large-objects",
+                    Severity.CRITICAL,
+                    "large objects are not copied: logical replication does not send them",
+                    hint,
+                )
+            )
         return found
 
     async def update(self, report: Report, *, add: frozenset[int] = frozenset()) -> bool:
@@ -115,7 +112,7 @@ class Publication:
             statements.append(f"ALTER PUBLICATION {self._name} ADD TABLE ONLY {table.name}")
         return "; ".join(statements)
 
-    def _obstacle(self, table: Table) -> SourceFinding | None:
+    def _obstacle(self, table: Table) -> Finding | None:
         """Return why a table cannot be copied, with the remedy, or None if it can."""
         role = identifier(self._source.info.user)
         if not table.owned:
@@ -138,4 +135,6 @@ class Publication:
         else:
             return None
         hint = f"on the source, {remedy}; or add the table to exclude_tables in [source]"
-        return SourceFinding(f"table {table.name} is not copied: {reason}", hint)
+        return Finding(
+            f"source-table/{table.name}", Severity.CRITICAL, f"table {table.name} is not copied: {reason}", hint
+        )

@@ -16,7 +16,6 @@ from threefold.engine.source.assessment import promoted_refusal
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.databases import LOCALE, LOCALE_HINT, CopyDatabases
 from threefold.engine.source.identity import OTHER_SYSTEM, OTHER_SYSTEM_HINT, identify
-from threefold.engine.source.publication import SourceFinding
 from threefold.engine.source.schema import roles
 from threefold.engine.source.schema.archive import DumpEntry
 from threefold.engine.source.schema.dump import dump_copy
@@ -26,6 +25,7 @@ from threefold.engine.source.session import Session, on_copy, on_source
 from threefold.engine.source.subscription import refuse_if_synchronous
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.report import discard_event
 from threefold.kernel.sql_text import literal
 
@@ -38,7 +38,7 @@ _HINT: Final = (
 )
 
 
-async def rehearse(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock: Clock) -> list[SourceFinding]:
+async def rehearse(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock: Clock) -> list[Finding]:
     """Return the reasons for which `threefold source init` would fail, by trying the schema without keeping it.
 
     The schema is not tried if a copy without a problem exists.
@@ -55,7 +55,7 @@ async def rehearse(config: SourceConfig, find_pg_dump: Callable[[int], Path], cl
             elif found.source and not (await identify(source)).continues(found.source.identity):
                 raise Refused(OTHER_SYSTEM, hint=OTHER_SYSTEM_HINT)
         except Refused as error:
-            return [SourceFinding(error.message, error.hint)]
+            return [Finding("source-refused", Severity.CRITICAL, error.message, error.hint)]
         if found and not found.problem:  # the copy has the schema, and `run` may be changing its roles
             return []
         if await control.value("SELECT pg_is_in_recovery()") or source.info.server_version < 150000:
@@ -66,7 +66,7 @@ async def rehearse(config: SourceConfig, find_pg_dump: Callable[[int], Path], cl
             return [_not_tried(error.message)]
 
 
-async def _try_schema(source: Session, config: SourceConfig, pg_dump: Path) -> list[SourceFinding]:
+async def _try_schema(source: Session, config: SourceConfig, pg_dump: Path) -> list[Finding]:
     """Create the source's roles and schema in template1 of the copy's server, roll back, and return what failed."""
     async with on_copy(config, _DATABASE) as copy:
         theirs, ours = await source.row(LOCALE), await copy.row(LOCALE)
@@ -78,7 +78,11 @@ async def _try_schema(source: Session, config: SourceConfig, pg_dump: Path) -> l
         async with copy.transaction(force_rollback=True):
             locale = f"LC_COLLATE = {literal(theirs.datcollate)}, LC_CTYPE = {literal(theirs.datctype)}"
             if refusal := await copy.attempt(f"CREATE COLLATION pg_temp.threefold ({locale})"):
-                return [SourceFinding(f"cannot create the copy's database: {refusal}", LOCALE_HINT)]
+                return [
+                    Finding(
+                        "source-locale", Severity.CRITICAL, f"cannot create the copy's database: {refusal}", LOCALE_HINT
+                    )
+                ]
             await state.create(copy, "", await identify(source))
             await roles.update(source, copy, config)
             return _findings(await _failures(copy, config, schema, have))
@@ -98,7 +102,7 @@ async def _failures(copy: Session, config: SourceConfig, want: SourceSchema, hav
         have, before = [], len(attempt.failed)
 
 
-def _findings(failed: dict[str, str]) -> list[SourceFinding]:
+def _findings(failed: dict[str, str]) -> list[Finding]:
     """Turn the failed statements into findings for the user, at most `_MAX_NAMED` of them.
 
     It omits the owners, privileges and comments of objects that could not be created.
@@ -109,9 +113,9 @@ def _findings(failed: dict[str, str]) -> list[SourceFinding]:
     ]
     if len(texts) > _MAX_NAMED:
         texts[_MAX_NAMED:] = [f"{len(texts) - _MAX_NAMED} more statements of the schema fail on the copy"]
-    return [SourceFinding(each, _HINT) for each in texts]
+    return [Finding("source-schema", Severity.CRITICAL, each, _HINT) for each in texts]
 
 
-def _not_tried(reason: str) -> SourceFinding:
+def _not_tried(reason: str) -> Finding:
     """Return the note that the schema could not be tried on the copy's server, which does not block a copy."""
-    return SourceFinding(f"the schema was not tried on the copy's server: {reason}", blocks=False)
+    return Finding("source-schema-untried", Severity.NOTE, f"the schema was not tried on the copy's server: {reason}")

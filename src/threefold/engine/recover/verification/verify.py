@@ -19,7 +19,13 @@ from typing import Final
 from threefold.engine.recover.plan.log import OpenLog, open_quorum_log
 from threefold.engine.recover.plan.replay_plan import choose
 from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.verification.findings import (
+    bad_copy,
+    costs_recovery,
+    unrestorable,
+)
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.finding import Finding
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.storage.vault.chunk_store import Vault
@@ -33,20 +39,6 @@ _MISSING_REMEDY: Final = "a running `threefold protect` copies missing objects f
 _DAMAGED_REMEDY: Final = (
     "delete this copy on that store: a running `threefold protect` copies it again from another store"
 )
-
-
-@dataclass(frozen=True, slots=True)
-class VerifyProblem:
-    """A problem that `threefold verify` has found with the object ``key``, and its remedy.
-
-    ``store`` is "" for a problem of all stores. ``costs_recovery`` says that some recovery point is not restorable.
-    """
-
-    store: str
-    key: str
-    what: str
-    remedy: str
-    costs_recovery: bool
 
 
 @dataclass(slots=True)
@@ -76,14 +68,14 @@ class VerifyReport:
     wal_start: Lsn | None = None
     wal_end: Lsn | None = None
     wal_bytes_read: int = 0
-    problems: list[VerifyProblem] = field(default_factory=list)
+    problems: list[Finding] = field(default_factory=list)
     damaged_pages: dict[str, tuple[DamagedFile, ...]] = field(default_factory=dict)
     files: list[VerifiedSet] = field(default_factory=list)
 
     @property
     def restorable(self) -> bool:
         """Tell whether there is a snapshot, and no problem makes a recovery point unrestorable."""
-        return self.snapshots > 0 and not any(problem.costs_recovery for problem in self.problems)
+        return self.snapshots > 0 and not any(costs_recovery(problem) for problem in self.problems)
 
 
 async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: Progress, *, deep: bool) -> VerifyReport:
@@ -97,13 +89,7 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
     catalogue = await vault.catalogue()
     for snapshot in catalogue.damaged:
         report.problems.append(
-            VerifyProblem(
-                "",
-                snapshot_key(snapshot),
-                "no copy of the manifest is readable",
-                "take a new snapshot",
-                costs_recovery=True,
-            )
+            unrestorable("manifest-lost", snapshot_key(snapshot), "no copy of the manifest is readable")
         )
     places: dict[str, dict[bytes, ChunkLocation]] = {}
     used_by: dict[str, list[str]] = {}
@@ -115,9 +101,7 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
         try:
             manifest = await vault.restorable(summary.id)
         except (Damaged, NotFound, Unavailable) as error:
-            report.problems.append(
-                VerifyProblem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
-            )
+            report.problems.append(unrestorable("snapshot-unrestorable", snapshot_key(summary.id), error.message))
             continue
         for pack in manifest.packs():
             used_by.setdefault(pack, []).append(summary.id)
@@ -180,9 +164,7 @@ async def _verify_chunks(
                 bad_everywhere &= bad
                 if bad:
                     what = f"{len(bad)} of its {len(chunks)} chunks are damaged"
-                    report.problems.append(
-                        VerifyProblem(name, pack_key(pack), what, _DAMAGED_REMEDY, costs_recovery=False)
-                    )
+                    report.problems.append(bad_copy("damaged", name, pack_key(pack), what, _DAMAGED_REMEDY))
             if copies and bad_everywhere:
                 what = f"{len(bad_everywhere)} of its chunks are damaged on every store"
                 report.problems.append(_lost(pack, what, used_by[pack]))
@@ -196,22 +178,20 @@ async def _verify_log(
 ) -> None:
     """Check the newest part of the log, and each earlier part that has a snapshot; add problems to the report."""
     if isinstance(log, ThreefoldError):
-        report.problems.append(
-            VerifyProblem("", "log", log.message, log.hint or "start `threefold protect`", costs_recovery=True)
-        )
+        report.problems.append(unrestorable("unreadable", "log", log.message, log.hint or "start `threefold protect`"))
         return
     report.wal_start, report.wal_end = log.extent.start, log.extent.end
     summaries = (await vault.catalogue()).summaries
     if summaries and all(summary.part != log.extent.part for summary in summaries):
         what = "the newest part of the log has no snapshot, so its changes cannot be recovered yet"
-        report.problems.append(VerifyProblem("", "log", what, "take a new snapshot", costs_recovery=True))
+        report.problems.append(unrestorable("no-snapshot", "log", what))
     for part in sorted({log.extent.part, *(summary.part for summary in summaries)}, reverse=True):
         of_part = [summary for summary in summaries if summary.part == part]
         try:
             opened = log if part == log.extent.part else await _open_part(vault, part, progress)
         except (Damaged, NotFound, Unavailable) as error:
             what = f"cannot open part {part} of the log: {error.message}"
-            report.problems.append(VerifyProblem("", "log", what, error.hint, costs_recovery=True))
+            report.problems.append(unrestorable(f"unreadable-part/{part}", "log", what, error.hint))
             continue
         await _verify_part(opened, of_part, report, progress, deep=deep)
 
@@ -234,9 +214,7 @@ async def _verify_part(
             plan = choose(summaries, log.extent, Latest(), snapshot=summary.id)
             start = plan.start if start is None else min(start, plan.start)
         except (NotFound, BadInput) as error:
-            report.problems.append(
-                VerifyProblem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
-            )
+            report.problems.append(unrestorable("snapshot-without-log", snapshot_key(summary.id), error.message))
     if start is None or not deep:
         return
     progress.step("verify-wal", "reading the log", total=log.extent.end - start)
@@ -247,7 +225,7 @@ async def _verify_part(
             progress.advance(len(data))
     except (Damaged, NotFound, Unavailable) as error:
         what = f"cannot read the log from {Lsn(start + read)} on: {error.message}"
-        report.problems.append(VerifyProblem("", "wal", what, "take a new snapshot", costs_recovery=True))
+        report.problems.append(unrestorable("unreadable", "wal", what))
     report.wal_bytes_read += read
 
 
@@ -263,20 +241,18 @@ def _report_missing_copies(
             report.problems.append(_unknown(name, key, "the store does not answer"))
         elif name not in on:
             what = f"it is missing or incomplete; {len(on)} of the other stores have it"
-            report.problems.append(VerifyProblem(name, key, what, _MISSING_REMEDY, costs_recovery=False))
+            report.problems.append(bad_copy("missing", name, key, what, _MISSING_REMEDY))
 
 
-def _unknown(store: str, key: str, what: str) -> VerifyProblem:
+def _unknown(store: str, key: str, what: str) -> Finding:
     """Describe the problem that a store's copy of an object could not be checked."""
-    return VerifyProblem(store, key, what, "verify again when the store is back", costs_recovery=False)
+    return bad_copy("unknown", store, key, what, "verify again when the store is back")
 
 
-def _lost(pack: str, what: str, snapshots: Sequence[str]) -> VerifyProblem:
+def _lost(pack: str, what: str, snapshots: Sequence[str]) -> Finding:
     """Describe the problem that no store has a pack intact, with the snapshots that need it."""
     where = ", ".join(snapshots)
-    return VerifyProblem(
-        "", pack_key(pack), f"{what}; snapshots that need it: {where}", "take a new snapshot", costs_recovery=True
-    )
+    return unrestorable("pack-lost", pack_key(pack), f"{what}; snapshots that need it: {where}")
 
 
 def _add_chunks_by_pack(manifest: Manifest, places: dict[str, dict[bytes, ChunkLocation]]) -> None:

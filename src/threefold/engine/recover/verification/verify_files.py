@@ -14,7 +14,11 @@ from contextlib import closing, suppress
 from typing import Final
 
 from threefold.engine.files.restore_result import Listing
-from threefold.engine.recover.verification.verify import VerifiedSet, VerifyProblem, VerifyReport
+from threefold.engine.recover.verification.findings import (
+    bad_copy,
+    unrestorable,
+)
+from threefold.engine.recover.verification.verify import VerifiedSet, VerifyReport
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import plural
@@ -28,10 +32,10 @@ from threefold.storage.vault.presence import presence_of
 
 _OBJECTS_AT_ONCE: Final = 3
 _LOST_REMEDY: Final = "`threefold files run --store-all` stores the files that still exist again"
-# What can be wrong with one store's copies, each with its remedy.
-_MISSING: Final = ("missing or incomplete", "`threefold store scrub` copies them from another store")
-_DAMAGED: Final = ("damaged", "`threefold store scrub` replaces them from another store")
-_UNKNOWN: Final = ("unknown, because the store does not answer", "verify again when the store is back")
+# What can be wrong with one store's copies: the state in the id, its words, and the remedy.
+_MISSING: Final = ("missing", "missing or incomplete", "`threefold store scrub` copies them from another store")
+_DAMAGED: Final = ("damaged", "damaged", "`threefold store scrub` replaces them from another store")
+_UNKNOWN: Final = ("unknown", "unknown, because the store does not answer", "verify again when the store is back")
 
 
 class _RecordingCatalogue(Catalogue):
@@ -70,27 +74,27 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
             await catalogue.load()
         except (Damaged, Unavailable) as error:
             remedy = error.hint or "`threefold store scrub` repairs it if a store that is away has a copy"
-            report.problems.append(VerifyProblem("", where, error.message, remedy, costs_recovery=True))
+            report.problems.append(unrestorable("unreadable", where, error.message, remedy))
             return
         if not catalogue.summary.branches:
             found.incomplete = f"the stores have no files of {stores.name} yet"
             return
         for key in catalogue.lost:
             what = "no store has it intact, so changes of files are lost"
-            report.problems.append(VerifyProblem("", key, what, _LOST_REMEDY, costs_recovery=True))
+            report.problems.append(unrestorable("file-changes-lost", key, what, _LOST_REMEDY))
         found.incomplete = "" if catalogue.lost else catalogue.incomplete(catalogue.moment_at(None))
         needed, check = catalogue.needed(), _Check(catalogue, found)
         found.objects = len(needed)
         await check.presence(needed)
         if deep:
             await check.content(needed, progress)
-        for (store, (what, remedy)), keys in sorted(check.bad_copies.items()):
+        for (store, (state, what, remedy)), keys in sorted(check.bad_copies.items()):
             others = f" and {plural(len(keys) - 1, 'other object')} of {stores.name} are" if keys[1:] else " is"
-            report.problems.append(VerifyProblem(store, min(keys), f"it{others} {what}", remedy, costs_recovery=False))
+            report.problems.append(bad_copy(state, store, min(keys), f"it{others} {what}", remedy))
         if (deep or check.lost) and (files := await asyncio.to_thread(check.affected_files)).count:
             what = f"no store has the content of a version of {plural(files.count, 'file')}: {files.names()}"
             key = min(check.lost, default=where)
-            report.problems.append(VerifyProblem("", key, what, _LOST_REMEDY, costs_recovery=True))
+            report.problems.append(unrestorable("file-content-lost", key, what, _LOST_REMEDY))
 
 
 class _Check:
@@ -105,7 +109,7 @@ class _Check:
         self._catalogue, self._stores, self._found = catalogue, catalogue.stores, found
         self._unknown: set[str] = set()  # objects of which a store may have a good copy
         self._reported: set[tuple[str, str]] = set()
-        self.bad_copies: dict[tuple[str, tuple[str, str]], list[str]] = defaultdict(list)
+        self.bad_copies: dict[tuple[str, tuple[str, str, str]], list[str]] = defaultdict(list)
         self.lost: dict[str, set[bytes] | None] = {}
 
     async def presence(self, needed: Mapping[str, int]) -> None:
@@ -125,7 +129,7 @@ class _Check:
             if not where.on and not where.unknown:
                 self.lost[key] = None
 
-    def _bad_copy(self, store: str, key: str, problem: tuple[str, str]) -> None:
+    def _bad_copy(self, store: str, key: str, problem: tuple[str, str, str]) -> None:
         """Record that a store's copy of an object is missing, damaged or unknown, once for each copy."""
         if problem is _UNKNOWN:
             self._unknown.add(key)
