@@ -187,20 +187,35 @@ async def test_a_file_that_stays_open_is_a_problem_until_it_is_closed(stores, ro
     assert not (await doubts(stores)).notes
 
 
-@pytest.mark.parametrize("how", ["appended to", "replaced"])
-async def test_commits_do_not_wait_for_a_large_busy_file(stores, root, monkeypatch, how):
+@pytest.mark.parametrize("size", [300_000, 2**20 + 9])
+@pytest.mark.parametrize("how", ["replaced", "replaced and longer", "in place", "in place at its end"])
+async def test_each_commit_has_its_version_of_a_document_that_is_saved_often(stores, root, monkeypatch, how, size):
+    monkeypatch.setattr(busy, "_DEFERRED_READ_BYTES", 0)
+    monkeypatch.setattr(busy, "_DEFERRED_APPENDS", 2)
+    document, content = root / "offer", os.urandom(size)
+    written = root.parent / "draft" if how.startswith("replaced") else document
+    async with keeping(stores, root) as running:
+        for _ in range(5):
+            kept = {"replaced and longer": len(content), "in place at its end": len(content) - 8}.get(how, 0)
+            content = content[:kept] + os.urandom(len(content) - kept + 10)
+            written.write_bytes(content)
+            written.rename(document)
+            await running.commit()
+            assert (await stored_contents(stores))["offer"] == content
+        assert not running.problems
+
+
+@pytest.mark.parametrize("size", [300_000, 2**20 - 10])
+async def test_commits_do_not_wait_for_a_large_log(stores, root, monkeypatch, size):
+    monkeypatch.setattr(busy, "_DEFERRED_APPENDS", 5)
     monkeypatch.setattr(busy, "_DEFERRED_READ_BYTES", 0)
     monkeypatch.setattr(observer, "OPEN_S", 3600)
     log = root / "[app].log"
-    log.write_bytes(LOG)
+    log.write_bytes(os.urandom(size))
 
     def request():
-        if how == "replaced":
-            (root.parent / "new").write_bytes(os.urandom(len(LOG)))
-            (root.parent / "new").rename(log)
-        else:
-            with log.open("ab") as file:
-                file.write(b"line\n")
+        with log.open("ab") as file:
+            file.write(b"line\n")
 
     async with keeping(stores, root) as running:
         for _ in range(5):
@@ -234,6 +249,7 @@ async def test_commits_do_not_wait_for_a_large_busy_file(stores, root, monkeypat
 @pytest.mark.parametrize(("case", "step"), [("a small log", 9), ("an upload in parts", 100_000), ("its own set", 9)])
 async def test_commits_keep_waiting_for_other_files_that_change_often(stores, root, monkeypatch, case, step):
     monkeypatch.setattr(busy, "_DEFERRED_READ_BYTES", 0)
+    monkeypatch.setattr(busy, "_DEFERRED_APPENDS", 5)
     monkeypatch.setattr(busy, "_NAMED_CHANGES", 6)
     path = root / "file"
     path.write_bytes(b"" if case == "a small log" else LOG)

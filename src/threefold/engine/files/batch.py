@@ -25,6 +25,7 @@ class Read(NamedTuple):
 
     ``previous`` is the stored version that it replaces. ``reused`` has its chunks that the stores have already, and
     that the entry does not bring. ``folders`` has the times of the folders above it, if they are needed to date it.
+    ``appended`` says that the file begins with the whole content of ``previous``.
     """
 
     change: Change
@@ -32,6 +33,7 @@ class Read(NamedTuple):
     previous: Version | None
     reused: frozenset[bytes] = frozenset()
     folders: FolderTimes = ()
+    appended: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,12 +144,15 @@ class Batch:
         stat, reused = opened.stat, set[bytes]()
         trusted = previous if previous and self.reading.stored.is_trusted(previous) else None
         data = bytearray()
+        appended = False
         if stat.kind is Kind.FILE:
             if opened.attributes and self.reading.stored.takes_attributes is None:
                 self.has_attributes = True
                 yield True
             own, size = set(trusted.chunks if trusted else ()), 0
-            for chunk in _chunks(opened.content):
+            for chunk in chunks_from(opened.content):
+                if previous and size < previous.size <= size + len(chunk):
+                    appended = self._is_content_of(previous, data, chunk[: previous.size - size])
                 data += self._name(chunk, own, reused)
                 size += len(chunk)
                 if self.cancelled:
@@ -163,7 +168,12 @@ class Batch:
         first = self.reads.pop(change.path, None)
         if trusted is None or (version[:12], version[-2:]) != (trusted[:12], trusted[-2:]):
             change = first.change if first else change
-            self.reads[change.path] = Read(change, version, previous, frozenset(reused), self._times_above(change))
+            folders = self._times_above(change)
+            self.reads[change.path] = Read(change, version, previous, frozenset(reused), folders, appended)
+
+    def _is_content_of(self, version: Version, names: bytearray, rest: bytes) -> bool:
+        """Decide whether a version consists of the chunks with these ``names``, followed by the bytes ``rest``."""
+        return version.data.startswith(names) and self.reading.namer.is_named(rest, version.data[len(names) :])
 
     def _times_above(self, change: Change) -> FolderTimes:
         """Return the ctime and the mtime of each folder above a path, from which dating.py estimates a change's time.
@@ -208,7 +218,7 @@ class Batch:
         return names[0]
 
 
-def _chunks(content: Iterable[bytes]) -> Iterator[bytes]:
+def chunks_from(content: Iterable[bytes]) -> Iterator[bytes]:
     """Cut a file's content, which arrives in parts of any size, into the chunks that are stored."""
     chunker = Chunker()
     for data in content:

@@ -51,12 +51,14 @@ class Condition:
         for path in [path for path in self.unreadable if is_within(path, trees)]:
             del self.unreadable[path]
 
-    def stored(self, version: Version, previous: Version | None, now_us: int, *, moved: bool) -> None:
+    def stored(
+        self, version: Version, previous: Version | None, now_us: int, *, moved: bool, appended: bool = False
+    ) -> None:
         """Count a newly stored version in the set's figures, and in the detection of busy files and mass changes.
 
-        ``moved`` says that another path had this content.
+        ``moved`` says that another path had this content. ``appended`` is as in `BusyFiles.stored`.
         """
-        self.busy.stored(version, previous, now_us)
+        self.busy.stored(version, previous, now_us, appended=appended)
         if now_us - self._window_us > _MASS_WINDOW_US:
             self._window_us, self._window_files, self._moved, self._lost = now_us, self.files, 0, set()
             self._short_lived = self._first_lost_us = 0

@@ -62,7 +62,7 @@ class Observed:
     """The facts about a set from which its gaps are derived.
 
     ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
-    first write. ``deferred`` and ``small_busy`` are the busy files (busy.py).
+    first write. ``deferred`` and ``awaited_busy`` are the busy files (busy.py).
     """
 
     volumes: tuple[Volume, ...] = ()
@@ -71,7 +71,7 @@ class Observed:
     links: Mapping[bytes, bytes] = field(default_factory=dict)
     still_open: Mapping[bytes, int] = field(default_factory=dict)
     deferred: frozenset[bytes] = frozenset()
-    small_busy: frozenset[bytes] = frozenset()
+    awaited_busy: frozenset[bytes] = frozenset()
     is_scanned: bool = False
     more_watches: str = ""  # how to get them, if commits do not wait for the folders that have none
 
@@ -142,7 +142,7 @@ class GapBook:
             accepted += [_summary(left)] if left else []
             if reasons and kind in _PROBLEMS:
                 problems.append(FilesProblem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
-        self.problems, self.accepted, self.notes = tuple(problems), tuple(accepted), _advice(observed.small_busy)
+        self.problems, self.accepted, self.notes = tuple(problems), tuple(accepted), _advice(observed.awaited_busy)
         self._keep_lasting(noticed, began_us, now_us)
 
     def added_to(self, entry: Entry) -> Entry:
@@ -304,7 +304,7 @@ def _limited(gaps: Sequence[Gap]) -> Sequence[Gap]:
 
 
 def _advice(busy: Iterable[bytes]) -> tuple[str, ...]:
-    """Return a note that suggests excluding the small busy files, for which commits keep waiting, if there are any."""
+    """Return a note that suggests excluding the busy files for which commits keep waiting, if there are any."""
     if not (paths := sorted(busy)[:_MAX_NAMED]):
         return ()
     names = ", ".join(map(shown, paths))

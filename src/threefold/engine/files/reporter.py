@@ -90,7 +90,7 @@ class Reporter:
             links=source.links.found.copy() if isinstance(source, Folder) else {},
             still_open=self._observer.still_open(),
             deferred=frozenset(busy.deferred),
-            small_busy=frozenset(busy.small),
+            awaited_busy=frozenset(busy.awaited),
             is_scanned=not self._set.waits,
             more_watches=self._observer.usage.remedy if self._observer.is_partly_scanned else "",
         )
