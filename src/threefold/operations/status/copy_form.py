@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from threefold.engine.health.protection import state_of
+
 if TYPE_CHECKING:  # `threefold status` loads it only with [source]
     from threefold.engine.source.assessment import CopyCondition
 
