@@ -16,13 +16,11 @@ import psutil
 from threefold.assembly.bootstrap.components import open_stores
 from threefold.operations.upkeep.listing import union
 from threefold.setup.home import Home
+from threefold.storage.kinds import KINDS
 from threefold.storage.quorum.objects import SEAL_BYTES
 from threefold.workflows.guard_process import guard_pid
 
-_PREFIXES: Final = (
-    *("beacons", "bundles", "degraded", "documents", "epochs", "files", "keys", "log", "members", "packs", "prune"),
-    *("snapshots", "switches", "timelines", "wal"),
-)
+_PREFIXES: Final = [kind.prefix for kind in KINDS if kind.forms]
 _PERMANENT: Final = ("epochs", "log seals", "files/claims", "files/runs")  # invariant 4, and files/compaction.py
 _MAX_PERMANENT_KB_A_DAY: Final = 10
 _TOLERANCE: Final = 1.1

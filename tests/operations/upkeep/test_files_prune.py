@@ -14,7 +14,6 @@ from threefold.cli.prune.run import _human
 from threefold.operations.upkeep.renew import Renewal
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact, needed
-from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.stores.locking import LockingStore
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -93,7 +92,7 @@ async def test_a_pack_whose_entry_is_not_written_yet_outlasts_prunes() -> None:
 
 async def test_needed_files_stay_locked_and_replaced_ones_are_deleted_when_their_locks_end() -> None:
     here, period = FileHistory(), timedelta(days=4)
-    here.stores = {name: LockingStore(store, CLOCK, period, LOCKED_PREFIXES) for name, store in here.stores.items()}
+    here.stores = {name: LockingStore(store, CLOCK, period) for name, store in here.stores.items()}
     renewal = Renewal(here.stores, NAMES, KEYRING, CLOCK, SHORT_RETENTION, period)
     locked = set()
     for _ in range(7):

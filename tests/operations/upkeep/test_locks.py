@@ -23,7 +23,6 @@ from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.operations.upkeep.survey import Surveyor
-from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.locking import LockingStore
@@ -104,7 +103,7 @@ async def test_a_lock_found_only_by_the_delete_does_not_stop_other_deletes() -> 
         async def locked_until(self, key: str) -> datetime | None | Unknown:
             return Unknown("S2 does not report locks")
 
-    system.stores["S2"] = UnknownLocks(system.data.stores["S2"], system.clock, timedelta(seconds=1), LOCKED_PREFIXES)
+    system.stores["S2"] = UnknownLocks(system.data.stores["S2"], system.clock, timedelta(seconds=1))
     system.data.stores["S2"].locks[pack] = T0 + 20 * DAY
     system.clock.at += DAY
     report = await system.prune()
@@ -178,7 +177,7 @@ async def test_a_store_that_refuses_locks_is_reported_and_the_others_are_locked(
         async def lock(self, key: str, until: datetime) -> None | Unknown:
             return NotLocked("S2 answered 400 InvalidRequest")
 
-    refusing = RefusesLocks(system.data.stores["S2"], system.clock, system.period, LOCKED_PREFIXES)
+    refusing = RefusesLocks(system.data.stores["S2"], system.clock, system.period)
     system.clock.at += 3 * DAY
     done = await system.renewal({**system.stores, "S2": refusing}).run_pass()
     assert done.why == {"S2": "S2 answered 400 InvalidRequest"}
@@ -192,7 +191,7 @@ async def test_a_store_without_locks_still_receives_objects() -> None:
 
     system = LockedSystem(30 * DAY)
     plain = NoBucketLock("S1")
-    store = LockingStore(plain, system.clock, 30 * DAY, LOCKED_PREFIXES)
+    store = LockingStore(plain, system.clock, 30 * DAY)
     assert await store.create("wal/1/1", b"x") is CreateResult.CREATED
     assert plain.objects == {"wal/1/1": b"x"}
 

@@ -18,7 +18,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.storage.quorum import object_keys
-from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.store import Gone, Locked, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault
@@ -44,10 +43,7 @@ async def _withdrawn_late(system: LockedSystem, primary_behind: timedelta) -> Ma
             await resume.wait()
             return await super().delete(keys)
 
-    slow = {
-        name: LockingStore(PausesDeletes(store), system.clock, system.period, LOCKED_PREFIXES)
-        for name, store in plain.items()
-    }
+    slow = {name: LockingStore(PausesDeletes(store), system.clock, system.period) for name, store in plain.items()}
     running = asyncio.create_task(
         Prune(slow, KEYRING, system.clock, NoProgress(), SHORT_RETENTION, fork_bytes=SEGMENT).run()
     )

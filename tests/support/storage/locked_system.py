@@ -21,7 +21,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune, PruneReport
 from threefold.operations.upkeep.renew import Renewal, RenewalResult
-from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
@@ -35,7 +34,7 @@ class LockedSystem:
         self.period = period
         self.data = StoredData({name: MemoryStore(name, self.clock) for name in NAMES})
         self.stores: dict[str, ObjectStore] = {
-            name: LockingStore(store, self.clock, period, LOCKED_PREFIXES) for name, store in self.data.stores.items()
+            name: LockingStore(store, self.clock, period) for name, store in self.data.stores.items()
         }
 
     async def day(self, number: int) -> None:

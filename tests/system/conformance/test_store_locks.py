@@ -91,7 +91,7 @@ async def test_a_store_without_locks_reports_it_and_still_stores_objects(azurite
     store = opened(azurite)
     assert isinstance(await store.create_locked("packs/a", b"x", later(60)), NotLocked)
     assert await store.read("packs/a") is ABSENT
-    locking = LockingStore(store, CLOCK, timedelta(days=1), ("packs",))
+    locking = LockingStore(store, CLOCK, timedelta(days=1))
     assert await locking.create("packs/a", b"x") is CreateResult.CREATED
     assert await store.read("packs/a") == b"x"
     proof = await probe_lock(store, CLOCK)
@@ -100,7 +100,7 @@ async def test_a_store_without_locks_reports_it_and_still_stores_objects(azurite
 
 
 async def test_only_objects_with_locked_prefixes_are_locked(store: ObjectStore) -> None:
-    locking = LockingStore(store, CLOCK, timedelta(hours=1), ("packs", "wal"))
+    locking = LockingStore(store, CLOCK, timedelta(hours=1))
     for key in ("packs/a", "wal/1/2", "packs-like", "log/1/2", "snapshots/s", "beacons/leader"):
         assert await locking.create(key, b"x") is CreateResult.CREATED
         held = await store.locked_until(key)

@@ -36,7 +36,6 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, StoreReplacedError
-from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.observed import ObservedStore
@@ -173,7 +172,7 @@ def open_configured(settings: Settings, config: StoreConfig) -> ObjectStore:
 def _locking(settings: Settings, store: ObjectStore, clock: Clock) -> ObjectStore:
     if store.name not in settings.locked_stores:
         return store
-    return LockingStore(store, clock, settings.locks.period, LOCKED_PREFIXES)
+    return LockingStore(store, clock, settings.locks.period)
 
 
 def store_configs(settings: Settings) -> list[StoreConfig]:

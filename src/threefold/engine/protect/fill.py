@@ -18,35 +18,26 @@ from dataclasses import dataclass, replace
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.fill_documents import DocumentRule
 from threefold.engine.protect.fill_files import JOURNAL, slot_copy
-from threefold.kernel import sealed_document
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
-from threefold.storage.files import objects as file_objects
+from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.deferred_entries import is_deferred
-from threefold.storage.quorum.documents import open_document
-from threefold.storage.quorum.objects import Codec, LogObject, ObjectKind
+from threefold.storage.quorum.objects import Codec, ObjectKind
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
 from threefold.storage.quorum.upgrade_notice import copy_notice
-from threefold.storage.quorum.validation import EntryFilter, check_log_object, fits_slot
+from threefold.storage.quorum.validation import EntryFilter, fits_slot
 from threefold.storage.stores.confirm import Stored, create_confirmed
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, list_keys, list_pages
 from threefold.storage.vault.delete_intents import read_marks
-from threefold.storage.vault.validation import check_object
+from threefold.storage.verification import verify_object
 
-_VAULT = ("snapshots/", "packs/")
 _PARALLEL_SMALL = 8  # one at a time would take hours with a distant store
 _PARALLEL_LARGE = 2  # for segments and packs, because each copy holds one in memory
-_SMALL = ("keys", object_keys.EPOCHS, object_keys.LOG, object_keys.TIMELINES, object_keys.DOCUMENTS, JOURNAL)
-# Objects of the layers above: encrypted with the key of a purpose, and with their own name as the header.
-_SEALED = {"switches": "switch", "degraded": "degraded", "intake": "intake"}
-_PRUNED = ("snapshots", "packs", object_keys.WAL, object_keys.FILES)
-_DATA = (object_keys.LOG, object_keys.TIMELINES, object_keys.WAL, "snapshots", "packs", object_keys.FILES)
-# In order of importance: claims and seals are small and matter most; packs are large and only recovery needs them.
-_PREFIXES = ("keys", object_keys.EPOCHS, object_keys.MEMBERS, "switches", "degraded", *_DATA, object_keys.DOCUMENTS)
+_FILLED = prefixes_with(Care.FILL)
 # A joining store (store_replacement.py) may get the prefixes in AHEAD at any time. The last pass copies those in LAST.
-AHEAD = ("keys", object_keys.EPOCHS, "degraded", *_DATA, object_keys.DOCUMENTS)
-LAST = (*_PREFIXES, "intake")
+AHEAD = prefixes_with(Care.JOIN_EARLY)
+LAST = prefixes_with(Care.JOIN)
 _ALL_DOCUMENTS = DocumentRule()
 
 
@@ -72,7 +63,7 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
     counts: EntryFilter,
     progress: Callable[[int], None] = lambda _: None,
     *,
-    prefixes: Sequence[str] = _PREFIXES,
+    prefixes: Sequence[str] = _FILLED,
     documents: DocumentRule = _ALL_DOCUMENTS,
     first_deferred: str = "",
 ) -> FillResult:
@@ -102,7 +93,7 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
                 answering.remove(source)  # waiting for it again would delay the other sources
                 continue
             wanted = sizes.keys() - have - replaced
-            if wanted and prefix in _PRUNED:
+            if wanted and Care.PRUNE in kind_of(prefix).care:
                 wanted -= (await read_marks([target, *sources], keyring)).intent_keys()
             have |= await pass_.copy(source, sorted(wanted))
             if pass_.target_fails:
@@ -210,7 +201,7 @@ class _Pass:
                     there.add(key)
 
         for small, parallel in ((True, _PARALLEL_SMALL), (False, _PARALLEL_LARGE)):
-            left = iter([key for key in wanted if key.startswith(_SMALL) is small])
+            left = iter([key for key in wanted if _is_small(key) is small])
             await asyncio.gather(*(work(left) for _ in range(parallel)))
         return there
 
@@ -259,26 +250,10 @@ def _may_be_copied(key: str, body: bytes, keyring: Keyring, codec: Codec, counts
     created once, so a wrong copy could not be replaced. Raises Damaged if the object cannot be decrypted, or does not
     match its key.
     """
-    found = open_object(key, body, keyring, codec)
+    found = verify_object(key, body, keyring, codec)
     return found is None or found.header.kind is ObjectKind.SEGMENT or fits_slot(found, counts)
 
 
-def open_object(key: str, body: bytes, keyring: Keyring, codec: Codec) -> LogObject | None:
-    """Verify a stored object of any kind by decrypting it. Raises Damaged, also if it does not match its key.
-
-    Returns the decoded object for an entry, a seal, a segment or a bundle, and None for every other kind.
-    """
-    if key.startswith(_VAULT):
-        check_object(key, body, keyring)
-        return None
-    if key.startswith(f"{object_keys.FILES}/"):
-        file_objects.check_object(key, body, keyring)
-        return None
-    if key.startswith(f"{object_keys.DOCUMENTS}/"):
-        open_document(key, keyring, body)
-        return None
-    purpose = _SEALED.get(key.partition("/")[0])
-    if purpose is not None:
-        sealed_document.open_object(body, purpose, key, keyring)
-        return None
-    return check_log_object(key, body, keyring, codec)
+def _is_small(key: str) -> bool:
+    """Decide whether many objects like this one may be in memory at the same time."""
+    return key.startswith(JOURNAL) or not kind_of(key).is_large

@@ -17,6 +17,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
+from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
@@ -27,9 +28,8 @@ from threefold.storage.stores.confirm import create_confirmed
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ObjectStore, Page, Unknown
 
-_LEFT_BEHIND = (
-    object_keys.WAL, "snapshots", "packs", object_keys.FILES, object_keys.TIMELINES, "switches", object_keys.MEMBERS,
-)  # fmt: skip
+# What retention locks leave of a deleted log.
+_LEFT_BEHIND = [each for each in prefixes_with(Care.LOCK | Care.LOCK_LATER) if not kind_of(each).may_precede_log]
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,7 +32,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from threefold.engine.protect.fill import AHEAD, LAST, fill, open_object
+from threefold.engine.protect.fill import AHEAD, LAST, fill
 from threefold.engine.protect.fill_documents import DocumentRule
 from threefold.engine.protect.fill_files import fence_sets
 from threefold.engine.protect.log_init import admit
@@ -56,6 +56,7 @@ from threefold.storage.quorum.validation import EntryFilter
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, list_keys
+from threefold.storage.verification import verify_object
 
 SWITCHES = "switches"
 _PARALLEL_CHECKS = 4
@@ -333,7 +334,7 @@ class JoiningStore:
             if not isinstance(body, bytes):
                 return False
             try:
-                await asyncio.to_thread(open_object, key, body, self.keyring, self.codec.fork())
+                await asyncio.to_thread(verify_object, key, body, self.keyring, self.codec.fork())
             except Damaged as damage:
                 # Read the object again: a transfer error must not delete it. And check that the store does not vote:
                 # another leader may have finished the replacement while this process was suspended (invariant 4).

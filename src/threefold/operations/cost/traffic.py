@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import DocumentFormat
+from threefold.storage.kinds import kind_of
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.traffic import Traffic
 
@@ -24,16 +25,16 @@ _FORMAT: Final = DocumentFormat("traffic", compressed=True)
 DAYS_KEPT: Final = 30
 _MAX_RECOVERIES: Final = 20
 
-COORDINATION: Final = "coordination"
-BEACONS: Final = "beacons"
-LOG: Final = "log entries"
+COORDINATION: Final = kind_of("epochs").billed_as
+BEACONS: Final = kind_of("beacons").billed_as
+LOG: Final = kind_of("log").billed_as
 RECOVERY: Final = "recovery"
-SNAPSHOTS: Final = "snapshots"
-SEGMENTS: Final = "segments"
+SNAPSHOTS: Final = kind_of("snapshots").billed_as
+SEGMENTS: Final = kind_of("wal").billed_as
 SCRUB: Final = "scrub"
 WARM: Final = "warm standby"
 LOOKS: Final = "looks"
-PROBE: Final = "probe"
+PROBE: Final = kind_of("probe").billed_as
 FILES: Final = "files"  # a purpose, the prefix of its objects, and the verb of the files agent
 # The commands that run permanently.
 PERMANENT_VERBS: Final = frozenset({"protect", "standby", "sentinel", "crm", "watch", "plan", FILES})
@@ -56,23 +57,11 @@ _BY_VERB: Final = {
     "standby": WARM,  # including its beacon, because all these requests are caused by the standby
     FILES: FILES,
 }
-_BY_PREFIX: Final = {
-    "log": LOG,
-    "bundles": "bundles",
-    "wal": SEGMENTS,
-    "packs": SNAPSHOTS,
-    "snapshots": SNAPSHOTS,
-    "prune": "retention",
-    "beacons": BEACONS,
-    "intake": "deferred changes",
-    "probe": PROBE,
-    FILES: FILES,
-}
 
 
 def purpose_of(verb: str, prefix: str) -> str:
     """The purpose of a request. ``prefix``: the first part of the object key."""
-    return _BY_VERB.get(verb) or _BY_PREFIX.get(prefix, COORDINATION)
+    return _BY_VERB.get(verb) or kind_of(prefix).billed_as
 
 
 @dataclass(slots=True)

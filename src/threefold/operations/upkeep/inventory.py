@@ -10,9 +10,9 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.operations.upkeep.listing import StoreListing, holdings
-from threefold.operations.upkeep.repair_plan import PREFIXES, PURPOSES
 from threefold.operations.upkeep.score import Score, Tally, scores
 from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record
+from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore
@@ -60,7 +60,7 @@ async def take_inventory(
     record = await read_record(stores, keyring)
     await asyncio.gather(
         *(_measure_latency(store) for store in stores.values()),
-        *(_add_holdings(stores, prefix, clock, found) for prefix in PREFIXES),
+        *(_add_holdings(stores, prefix, clock, found) for prefix in prefixes_with(Care.SCRUB)),
     )
     for health_now in health.snapshot(clock.monotonic()):
         if health_now.name in found:
@@ -86,7 +86,7 @@ async def _add_holdings(
 ) -> None:
     """Count the objects under ``prefix`` on each store, and add them to the store's status in ``found``."""
     silent: dict[str, str] = {}
-    purpose = PURPOSES.get(prefix, "other")
+    purpose = kind_of(prefix).listed_as
     for name, holding in (await holdings(stores, prefix, clock, silent)).items():
         total = found[name].holds.setdefault(purpose, StoreListing())
         total.objects += holding.objects

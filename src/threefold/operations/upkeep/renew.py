@@ -32,7 +32,8 @@ from threefold.kernel.report import Report
 from threefold.operations.upkeep.listing import union
 from threefold.operations.upkeep.survey import Surveyor
 from threefold.operations.upkeep.wrapped import copies
-from threefold.storage.quorum.object_keys import DOCUMENTS, LOCKED_PREFIXES
+from threefold.storage.kinds import Care, prefixes_with
+from threefold.storage.quorum.object_keys import DOCUMENTS
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import snapshot_key
@@ -103,7 +104,7 @@ class Renewal:
         free |= await self._replaced_wrapped_keys() | await self._unneeded_documents()
         self._progress.step("lock", "making locks longer", unit="objects")
         needed: set[str] = set()
-        for prefix in (*LOCKED_PREFIXES, MANIFESTS):
+        for prefix in (*prefixes_with(Care.LOCK), *prefixes_with(Care.LOCK_LATER)):
             silent: dict[str, str] = {}
             async for seen in union(self._locking, prefix, self._clock, silent):
                 if seen.key in free or (prefix == MANIFESTS and settled is not None and seen.key not in settled):

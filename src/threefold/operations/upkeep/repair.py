@@ -25,7 +25,6 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.rate_limit import RateLimit
 from threefold.operations.upkeep.listing import ListedCopies
 from threefold.operations.upkeep.repair_plan import (
-    SWITCHES,
     CopyState,
     LogFacts,
     ObjectCopy,
@@ -38,19 +37,19 @@ from threefold.operations.upkeep.repair_plan import (
 )
 from threefold.storage.files import objects as file_objects
 from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.degraded import DEGRADED
 from threefold.storage.quorum.documents import open_document
 from threefold.storage.quorum.objects import Codec
-from threefold.storage.quorum.validation import check_log_object
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.store import ABSENT, Gone, Locked, ObjectStore, Unknown, Unreadable
-from threefold.storage.vault.validation import check_object
+from threefold.storage.verification import verify_object
 
 NO_SOURCE: Final = "no store returns an intact copy at the moment"
 _TRIES: Final = 3
 _PAUSE_S: Final = 0.2
 _LARGE_BYTES: Final = 64 * 1024
 _MAX_CONSECUTIVE_FAILURES: Final = 4  # then the store is not queried again in this run
-_VAULT: Final = ("snapshots", "packs")
+_MAY_DIFFER: Final = (object_keys.WAL, DEGRADED)  # two writers can store equivalent copies with other bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,19 +203,11 @@ class Repairer:
 
     def _check(self, key: str, body: bytes) -> bool:
         """Verify the object. Returns whether it is an entry of the log or of the files' journal. Raises Damaged."""
-        prefix = prefix_of(key)
-        if prefix in _VAULT:
-            check_object(key, body, self._keyring)
-        elif prefix == object_keys.FILES:
-            file_objects.check_object(key, body, self._keyring)
-            return is_file_slot(key) and not file_objects.is_seal(key, body, self._keyring)
-        elif prefix == object_keys.DOCUMENTS:
-            open_document(key, self._keyring, body)
-        elif prefix != SWITCHES:  # steps of a switch are not decrypted here: repair_plan.py compares the copies
-            codec = self._codec.fork()  # a codec is not thread-safe
-            found = check_log_object(key, body, self._keyring, codec, segment_bytes=self._segment_bytes)
-            return found is not None and not found.is_seal
-        return False
+        codec = self._codec.fork()  # a codec is not thread-safe
+        found = verify_object(key, body, self._keyring, codec, segment_bytes=self._segment_bytes)
+        if is_file_slot(key):
+            return not file_objects.is_seal(key, body, self._keyring)
+        return found is not None and not found.is_seal
 
     async def _read(self, name: str, seen: ListedCopies) -> bytes | Gone | Unknown:
         """Read an object from the store ``name`` with retries, and count its bytes against the rate limit."""
@@ -299,7 +290,7 @@ class Repairer:
         """Replace a damaged copy. Returns why it failed, or "" if the good copy is there."""
         bodies = await self._read_intact(key, sources, QUORUM)
         if len(bodies) < QUORUM or (
-            prefix_of(key) != object_keys.WAL and len({self._digest(key, each) for each in bodies}) > 1
+            prefix_of(key) not in _MAY_DIFFER and len({self._digest(key, each) for each in bodies}) > 1
         ):
             return "fewer than two other stores return an intact copy at the moment"
         second_read = await self._read(name, ListedCopies(key, {name: len(bodies[0])}))

@@ -22,6 +22,8 @@ the delete, the key looks absent on that store until the good copy is written. T
   something on two stores then queries them for an announcement (quorum/announcements.py). It treats a damaged one as
   "no answer", but an absent one as "nothing has changed". During the gap, the store queried could be one of the two
   that remain members.
+- Declarations (degraded/) are copied from any store that has an intact one, because a reader accepts one from any
+  store. Their copies may differ in nonce and time. A damaged one still declares by its key, so none counts as lost.
 - Documents (documents/) are compared by their decrypted bodies. The body that two stores hold is copied. One that only
   one store holds is copied if all stores have answered: readers and writers then choose it too
   (quorum/document_procedures.py). An intact copy with another body is left alone.
@@ -43,33 +45,12 @@ from typing import Final
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.storage.files import object_keys as file_keys
 from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.degraded import DEGRADED
 from threefold.storage.quorum.document_procedures import winning_digest
 from threefold.storage.quorum.objects import SEAL_BYTES
 from threefold.storage.quorum.validation import EntryFilter
 
 SWITCHES: Final = "switches"
-# In scrub order: first the small objects that decide something. Documents and files are before them for the cursor's
-# sake (`cursor_prefix`).
-PREFIXES: Final = (
-    object_keys.DOCUMENTS,
-    object_keys.FILES,
-    "keys",
-    object_keys.EPOCHS,
-    object_keys.MEMBERS,
-    SWITCHES,
-    object_keys.TIMELINES,
-    object_keys.LOG,
-    object_keys.WAL,
-    "snapshots",
-    "packs",
-)
-PURPOSES: Final = {
-    object_keys.LOG: "log",
-    object_keys.WAL: "wal",
-    "packs": "packs",
-    "snapshots": "manifests",
-    object_keys.FILES: "files",
-}
 FILES_SEAL_BYTES: Final = 100  # at most; an entry of the files' journal is longer
 IN_A_SEGMENT: Final = "not needed: a segment holds its bytes"
 
@@ -151,15 +132,6 @@ def prefix_of(key: str) -> str:
     return key.partition("/")[0]
 
 
-def cursor_prefix(prefix: str) -> str:
-    """Return the name under which a scrub's record stores this prefix as its cursor.
-
-    Documents and files are stored as "": earlier versions of Threefold fail on these prefixes, and take "" as the
-    start.
-    """
-    return "" if prefix in {object_keys.DOCUMENTS, object_keys.FILES} else prefix
-
-
 def position_of(key: str) -> tuple[int, int] | None:
     """Return the (epoch, slot) of a key in log/, or None if the key has another form."""
     parts = key.split("/")
@@ -184,15 +156,15 @@ def plan_repair(
         return _in_log(key, copies, log)
     if prefix in _NEVER_DELETED:
         return _copy_if_two_agree(copies, _NEVER_DELETED[prefix])
-    if prefix == object_keys.MEMBERS:
-        return _announcement(copies)
-    if prefix == object_keys.DOCUMENTS:
-        return _document(copies)
     if prefix == object_keys.FILES:
         return _in_files(key, copies)
-    if prefix == "keys":
-        copies = _mark_minority_damaged(copies)
-    return _content(copies)
+    rules = {
+        object_keys.MEMBERS: _announcement,
+        object_keys.DOCUMENTS: _document,
+        object_keys.WRAPPED: _wrapped_key,
+        DEGRADED: _declaration,
+    }
+    return rules.get(prefix, _content)(copies)
 
 
 def _content(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
@@ -281,6 +253,18 @@ def _announcement(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
     found.replace = ()
     found.why |= dict.fromkeys(found.damaged, _DAMAGED_ANNOUNCEMENT)
     return found
+
+
+def _declaration(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """Plan the repair of a declaration of reduced durability. No recovery point is lost with its content."""
+    found = _content(copies)
+    found.lost = False
+    return found
+
+
+def _wrapped_key(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """Plan the repair of a wrapped key, whose copies can only be compared."""
+    return _content(_mark_minority_damaged(copies))
 
 
 def _in_log(key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None) -> RepairPlan:

@@ -33,14 +33,14 @@ from threefold.operations.upkeep.lost_objects import RecoveryPoint, newest_point
 from threefold.operations.upkeep.repair import NO_SOURCE, Defect, Repairer
 from threefold.operations.upkeep.repair_plan import (
     IN_A_SEGMENT,
-    PREFIXES,
     LogFacts,
-    cursor_prefix,
     position_of,
     prefix_of,
 )
+from threefold.operations.upkeep.scrub_order import cursor_prefix, remaining_prefixes
 from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, write_record
 from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
+from threefold.storage.kinds import kind_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import Piece
@@ -57,7 +57,6 @@ from threefold.storage.vault.manifest import Summary
 
 _BATCH: Final = 8
 _LARGE_BATCH: Final = 3  # for segments, packs and manifests: limits the memory use
-_LARGE_PREFIXES: Final = {object_keys.WAL, "packs", "snapshots", object_keys.FILES}
 _SAVE_INTERVAL_S: Final = 5.0
 _MAX_CACHE_AGE_S: Final = 60.0  # for the marks and delete intents of prune, and the objects that snapshots need
 
@@ -167,11 +166,7 @@ class Scrub:
             self._progress.note(f"resuming the interrupted scrub after {self._record.after or 'its start'}")
         read_before = dict(self._record.objects), dict(self._record.bytes)
         try:
-            for prefix in PREFIXES[PREFIXES.index(self._record.prefix) if resumed and self._record.prefix else 0 :]:
-                after = self._record.after if cursor_prefix(prefix) == self._record.prefix else ""
-                if prefix == object_keys.DOCUMENTS and prefix_of(after) == object_keys.FILES:
-                    continue
-                after = after if prefix_of(after) == prefix else ""
+            for prefix, after in remaining_prefixes(self._record.prefix, self._record.after):
                 self._record.prefix, self._record.after = cursor_prefix(prefix), after
                 await self._scrub_prefix(repairer, prefix, after, only, known)
             self._record.finished = True
@@ -248,7 +243,7 @@ class Scrub:
             counted = await holdings(self._stores, prefix, self._clock, silent)
             total = sum(each.bytes for each in counted.values())
         self._progress.step(f"scrub-{prefix}", f"{'comparing' if only else 'verifying'} {prefix}", total=total)
-        at_once = _LARGE_BATCH if prefix in _LARGE_PREFIXES else _BATCH
+        at_once = _LARGE_BATCH if kind_of(prefix).is_large else _BATCH
         expected = await self._expected(prefix)
         instead = {other: first for first, others in expected.items() for other in others}
         batch: list[ListedCopies] = []

@@ -27,7 +27,8 @@ from threefold.operations.upkeep.lost_objects import wal_begin
 from threefold.operations.upkeep.reachability import FORK_BYTES, PruneDecision, Sizes, Survey, decide_prune
 from threefold.operations.upkeep.wal_needs import first_needed_lsns
 from threefold.postgres.wal.timeline import contains, parse_history
-from threefold.storage.quorum.object_keys import DOCUMENTS, FILES, WAL, segment_of, segment_start
+from threefold.storage.kinds import Care, prefixes_with
+from threefold.storage.quorum.object_keys import FILES, WAL, segment_of, segment_start
 from threefold.storage.quorum.parts import part_of
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.stores.store import ObjectStore
@@ -39,7 +40,8 @@ from threefold.storage.vault.presence import has_one, presence_of
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.storage.vault.revisions import by_original
 
-PREFIXES: Final = ("snapshots", "packs", WAL, FILES, DOCUMENTS)  # in the order in which prune deletes them on a store
+# Prune lists and deletes in this order. Its safety needs the manifests first.
+PREFIXES: Final = sorted(prefixes_with(Care.PRUNE), key=lambda prefix: prefix != "snapshots")
 _MAX_CONCURRENT_MANIFESTS: Final = 8  # sequential reads would take one round trip for each manifest
 
 Segments = Mapping[int, Sequence[tuple[str, ...]]]  # part of the log → its segments, each with its possible keys

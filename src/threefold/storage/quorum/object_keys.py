@@ -1,17 +1,6 @@
-"""The object keys of each store. Numbers are fixed-width hexadecimal, so that listings are in numeric order. Pure.
+"""The object keys of the log. Numbers are fixed-width hexadecimal, so that listings are in numeric order. Pure.
 
-format                        identifies the log and this store's incarnation
-keys/{key id}[-{suffix}]      the wrapped master keys: one object for each way to unwrap them
-epochs/{epoch}                the claim of an epoch: the id of its writer
-log/{epoch}/{slot}            entry or seal
-bundles/{epoch}/{number}      many small entries in one object, for readers (bundles.py)
-wal/{timeline}/{segment}      16 MiB of the log in one object; segment = LSN >> 24
-timelines/{timeline}          PostgreSQL's .history file
-members/{generation}          announces that a store was replaced, or is being replaced (announcements.py)
-snapshots/{id}, packs/{id}    snapshots (threefold.storage.vault)
-files/{kind}/{set}/...        the application's files (threefold.storage.files)
-documents/{kind}/{name}       drill reports, the plan, incidents and call switches (documents.py)
-beacons/{name}                overwritten regularly by a process to show that it is alive
+storage/kinds.py has the table of all stored objects.
 """
 
 from __future__ import annotations
@@ -28,8 +17,6 @@ MEMBERS: Final = "members"
 WRAPPED: Final = "keys"
 DOCUMENTS: Final = "documents"
 FILES: Final = "files"
-# With [locks] in the settings, these objects are created with a retention lock. Manifests are locked later.
-LOCKED_PREFIXES: Final = (WRAPPED, TIMELINES, WAL, "packs", "switches", MEMBERS, DOCUMENTS, FILES)
 
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
 BUNDLE_SLOTS: Final = 256

@@ -1,7 +1,7 @@
 """A store wrapper that creates long-lived objects under a retention lock, as protection against stolen credentials.
 
 Stolen credentials can delete everything that the DRaaS server can. With a retention lock, the store itself refuses the
-delete until the lock ends, and no request can shorten the lock. Every object under one of ``prefixes`` is created
+delete until the lock ends, and no request can shorten the lock. Every object with `Care.LOCK` is created
 locked, whichever component writes it: the segment writer, a snapshot, a scrub or a store fill. So copies of locked
 objects are locked too.
 
@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
 from threefold.kernel.clock import Clock
+from threefold.storage.kinds import Care, prefixes_with
 from threefold.storage.stores.store import (
     CreateResult,
     CreateStream,
@@ -35,14 +36,14 @@ from threefold.storage.stores.store import (
 
 
 class LockingStore:
-    """An ObjectStore that creates the objects under ``prefixes`` in ``store`` with a lock that lasts ``period``."""
+    """An ObjectStore that creates long-lived objects in ``store`` with a lock that lasts ``period``."""
 
-    def __init__(self, store: ObjectStore, clock: Clock, period: timedelta, prefixes: Sequence[str]) -> None:
-        """Wrap ``store``, so that objects created under ``prefixes`` get a retention lock for ``period``."""
+    def __init__(self, store: ObjectStore, clock: Clock, period: timedelta) -> None:
+        """Wrap ``store``, so that new long-lived objects get a retention lock for ``period``."""
         self._store = store
         self._clock = clock
         self._period = period
-        self._prefixes = tuple(f"{prefix}/" for prefix in prefixes)
+        self._prefixes = tuple(f"{prefix}/" for prefix in prefixes_with(Care.LOCK))
 
     @property
     def name(self) -> str:

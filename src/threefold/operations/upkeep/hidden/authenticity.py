@@ -6,26 +6,13 @@ wrapped keys of version 1.
 
 from __future__ import annotations
 
-from typing import Final
-
-from threefold.engine.failover.switching.steps import SWITCHES
-from threefold.engine.snapshot import damaged_pages
 from threefold.kernel import wrapped_keys
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import open_object
-from threefold.storage.files import objects as file_objects
-from threefold.storage.quorum import degraded, intake, object_keys, upgrade_notice
-from threefold.storage.quorum.documents import open_document
+from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind, claimed_log
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.quorum.validation import check_log_object
-from threefold.storage.vault import delete_intents, manifest, pack
-from threefold.storage.vault.validation import check_object
-
-# The beacons that hold a state which no process writes again, with the purposes for which they are sealed.
-LASTING_BEACONS: Final = {upgrade_notice.KEY: "upgrade", damaged_pages.KEY: "damaged pages"}
-_PURPOSES: Final = {SWITCHES: "switch", degraded.DEGRADED: degraded.DEGRADED, intake.PREFIX: intake.PREFIX}
+from threefold.storage.verification import verify_object
 
 
 def verify(key: str, body: bytes, keyring: Keyring) -> None:
@@ -34,24 +21,14 @@ def verify(key: str, body: bytes, keyring: Keyring) -> None:
     Raises Damaged, or its subclass UnknownMasterKey.
     """
     prefix = key.partition("/")[0]
-    if prefix in {manifest.PREFIX, pack.PREFIX}:
-        check_object(key, body, keyring)
-    elif prefix == object_keys.FILES:
-        file_objects.check_object(key, body, keyring)
-    elif prefix == object_keys.DOCUMENTS:
-        open_document(key, keyring, body)
-    elif prefix == delete_intents.PREFIX:
-        delete_intents.decode(key, body, keyring)
-    elif purpose := _PURPOSES.get(prefix) or LASTING_BEACONS.get(key):
-        open_object(body, purpose, key, keyring)
-    elif prefix == object_keys.WRAPPED:
+    if prefix == object_keys.WRAPPED:
         _verify_wrapped_key(key, body, keyring)
     elif key == object_keys.FORMAT:
         if (found := format_in(body)) is None or found.key_id != keyring.founding:
             raise Damaged("the format object is invalid")
     else:
         codec = Codec(keyring, claimed_log(body))
-        check_log_object(key, body, keyring, codec, segment_bytes=object_keys.SEGMENT_BYTES)
+        verify_object(key, body, keyring, codec, segment_bytes=object_keys.SEGMENT_BYTES)
         if prefix == object_keys.TIMELINES and key != object_keys.timeline_key(object_keys.last_number(key) or 0):
             raise Damaged(f"{key} is not the key of a timeline")
 

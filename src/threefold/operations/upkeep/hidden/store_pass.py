@@ -14,19 +14,19 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
-from threefold.engine.failover.switching.steps import SWITCHES
 from threefold.kernel import wrapped_keys
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import plural
 from threefold.operations.upkeep.hidden import rules
-from threefold.operations.upkeep.hidden.authenticity import LASTING_BEACONS, format_in, header_in, segment_header
+from threefold.operations.upkeep.hidden.authenticity import format_in, header_in, segment_header
 from threefold.operations.upkeep.hidden.key_repair import KeyRepair, StoreOutcome
 from threefold.operations.upkeep.hidden.master_keys import Identity
 from threefold.operations.upkeep.hidden.rules import Authentic, contents, is_untouched, was_deleted
 from threefold.operations.upkeep.hidden.signs import LAST_RUN
 from threefold.storage.files import object_keys as file_keys
-from threefold.storage.quorum import degraded, intake, object_keys
+from threefold.storage.kinds import LASTING_BEACONS, Care, prefixes_with
+from threefold.storage.quorum import intake, object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, SEAL_BYTES, ObjectKind, claimed_log
 from threefold.storage.stores.object_version import History, Version
 from threefold.storage.stores.versions import BucketVersions, NoVersions, RequestFailed
@@ -36,15 +36,17 @@ _VERSIONING_TEST: Final = "probe/versioning"
 _KEPT_SLOT_ZEROS: Final = 3  # as quorum/trim.py
 _PACKS: Final = (f"{pack.PREFIX}/", f"{file_keys.PREFIX}/{file_keys.PACKS}/")
 _FILE_MANIFESTS: Final = f"{file_keys.PREFIX}/{file_keys.MANIFESTS}/"
-_OTHER_PREFIXES: Final = (
-    pack.PREFIX,
-    object_keys.TIMELINES,
-    object_keys.MEMBERS,
-    SWITCHES,
-    degraded.DEGRADED,
-    object_keys.DOCUMENTS,
-    object_keys.FILES,
-)
+# `StorePass.run` has a step for each of these kinds. All others are restored by `_other_objects`.
+_WITH_OWN_STEP: Final = {
+    object_keys.WRAPPED,
+    manifest.PREFIX,
+    object_keys.WAL,
+    object_keys.LOG,
+    object_keys.EPOCHS,
+    intake.PREFIX,
+    object_keys.FORMAT,
+}
+_OTHER_PREFIXES: Final = [each for each in prefixes_with(Care.UNHIDE) if each not in _WITH_OWN_STEP]
 
 
 class StorePass:

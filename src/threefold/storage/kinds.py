@@ -1,0 +1,156 @@
+"""The one table of the kinds of stored objects, and of what the upkeep does with each. Pure.
+
+A *kind* is the first part of an object key. Filling, the replacement of a store, scrub, repair, retention locks, prune,
+unhide and the cost report take their kinds from here. A new key needs a form in this table and a row in
+docs/reference/format-log.md. Tests compare the two, and fail if the life of a system leaves a key without a form.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Flag, auto
+from functools import cache
+from typing import Final
+
+
+class Care(Flag):
+    """What the upkeep does with the objects of a kind."""
+
+    NONE = 0
+    FILL = auto()  # the leader copies them to a store that lacks them
+    JOIN_EARLY = auto()  # a joining store may get them while the old three stores still vote
+    JOIN = auto()  # a joining store gets them at the latest with its last pass
+    SCRUB = auto()  # scrub and repair verify and restore their copies
+    LOCK = auto()  # with [locks], they are locked from their creation, for as long as they are needed
+    LOCK_LATER = auto()  # likewise, but only when their writer can no longer withdraw them
+    PRUNE = auto()  # prune deletes those that no recovery point needs
+    UNHIDE = auto()  # `threefold store unhide` restores them
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """The objects whose keys begin with ``prefix``.
+
+    ``forms`` has the rest of each possible key. In a form, ``{name}`` stands for any text without a slash.
+    """
+
+    prefix: str
+    forms: tuple[str, ...]
+    care: Care
+    billed_as: str = "coordination"  # the purpose of its requests in `threefold cost`
+    listed_as: str = "other"  # its column in `threefold store status`
+    sealed_for: str = ""  # the purpose of the encryption key, if decrypting is the whole verification
+    is_large: bool = False  # an object can have many megabytes
+    may_precede_log: bool = False  # a locked object of this kind is no sign that the store once had a log
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        """Return the forms of the whole keys, such as "packs/{id}"."""
+        return tuple(f"{self.prefix}/{form}" for form in self.forms) or (self.prefix,)
+
+
+_DECLARATIONS: Final = ("{epoch}/{lsn}", "limit/{id}", "guard/{system}-{timeline}-{lsn}-{id}")
+_DOCUMENTS: Final = (
+    "calls/{name}",
+    "configuration/{name}",
+    "drills/reports/{name}",
+    "drills/summaries/{name}",
+    "incidents/{name}",
+    "losses/{name}",
+    "plans/{name}",
+    "settings/{line}-{lsn}-{time}",
+    "successions/{number}",
+)
+_FILES: Final = (
+    "runs/{set}/{run}",
+    "journal/{set}/{run}/{slot}",
+    "claims/{set}/{number}",
+    "manifests/{set}/{number}",
+    "packs/{set}/{id}",
+)
+_BEACONS: Final = (
+    "agent-{site}",
+    "alerts",
+    "checks",
+    "damaged-pages",
+    "faults",
+    "faults-sender",
+    "files-{standby}",
+    "fork",
+    "integrity",
+    "leader",
+    "scrub",
+    "scrub-complete",
+    "sentinel-{name}",
+    "traffic-{verb}",
+    "upgrade",
+    "version-{role}-{process}",
+    "wake-up",
+)
+# The beacons that hold a state which no process writes again, with the purposes for which they are sealed.
+LASTING_BEACONS: Final = {"beacons/upgrade": "upgrade", "beacons/damaged-pages": "damaged pages"}
+
+# A copy of a decision could count as a vote, so a joining store gets it only when the old stores decide no more.
+_DECISION: Final = Care.FILL | Care.JOIN | Care.SCRUB | Care.UNHIDE
+_KEPT: Final = _DECISION | Care.JOIN_EARLY
+_DATA: Final = _KEPT | Care.PRUNE
+
+# A store is filled in this order: claims and seals are small and matter most, and only a recovery needs the packs.
+KINDS: Final = (
+    Kind("format", (), Care.UNHIDE),  # each store has its own, and gets it when it is complete
+    Kind("keys", ("{key id}",), _KEPT | Care.LOCK, may_precede_log=True),
+    Kind("epochs", ("{epoch}",), _KEPT),
+    Kind("members", ("{generation}",), _DECISION | Care.LOCK),
+    Kind("switches", ("{number}/{k}",), _DECISION | Care.LOCK, sealed_for="switch"),
+    Kind("degraded", _DECLARATIONS, _KEPT | Care.LOCK, sealed_for="degraded", may_precede_log=True),
+    Kind("timelines", ("{timeline}",), _KEPT | Care.LOCK),
+    Kind("log", ("{epoch}/{slot}",), _KEPT, billed_as="log entries", listed_as="log"),
+    Kind("wal", ("{timeline}/{segment}",), _DATA | Care.LOCK, billed_as="segments", listed_as="wal", is_large=True),
+    Kind("snapshots", ("{id}",), _DATA | Care.LOCK_LATER, billed_as="snapshots", listed_as="manifests", is_large=True),
+    Kind("packs", ("{id}",), _DATA | Care.LOCK, billed_as="snapshots", listed_as="packs", is_large=True),
+    Kind("documents", _DOCUMENTS, _DATA | Care.LOCK, may_precede_log=True),
+    Kind("files", _FILES, _DATA | Care.LOCK, billed_as="files", listed_as="files", is_large=True),
+    # The CRM deletes a request when it is done, and a fill or a scrub would bring it back.
+    Kind("intake", ("{name}",), Care.JOIN | Care.UNHIDE, billed_as="deferred changes", sealed_for="intake"),
+    # No recovery needs the remaining kinds, and their writers make new objects.
+    Kind("bundles", ("{epoch}/{number}",), Care.NONE, billed_as="bundles"),
+    Kind("prune", ("{id}", "{id}.{run}-now"), Care.NONE, billed_as="retention"),
+    Kind("beacons", _BEACONS, Care.NONE, billed_as="beacons"),
+    Kind(
+        "probe",
+        ("{id}/{test}", "{id}/{test}/{name}", "reserve/{number}", "versioning", "unhidden"),
+        Care.NONE,
+        billed_as="probe",
+    ),
+)
+_BY_PREFIX: Final = {kind.prefix: kind for kind in KINDS}
+_FOREIGN: Final = Kind("", (), Care.NONE)
+
+
+def prefixes_with(care: Care) -> tuple[str, ...]:
+    """Return the prefixes of the kinds that get any of this care, in the order of the table."""
+    return tuple(kind.prefix for kind in KINDS if kind.care & care)
+
+
+def kind_of(key: str) -> Kind:
+    """Return the kind of an object key or a prefix. An unknown one has a kind that gets no care."""
+    return _BY_PREFIX.get(key.partition("/")[0], _FOREIGN)
+
+
+def unknown_keys(keys: Iterable[str]) -> list[str]:
+    """Return the keys that have no form in the table, sorted. Keys are relative to the system's prefix."""
+    return sorted({key for key in keys if not any(has_form(key, form) for form in kind_of(key).keys)})
+
+
+def has_form(key: str, form: str) -> bool:
+    """Decide whether ``key`` has the given form, as "packs/a1" has "packs/{id}"."""
+    return _pattern(form).fullmatch(key) is not None
+
+
+@cache
+def _pattern(form: str) -> re.Pattern[str]:
+    """Return the regular expression for the keys of a form."""
+    literals = re.split(r"\{[^}]*\}", form)
+    return re.compile("[^/]+".join(map(re.escape, literals)))
