@@ -294,8 +294,8 @@ class Folder:
             if found is None or not self._is_inside(path):
                 return None, None
             if found.kind is Kind.LINK:
-                return None, _opened(found, iter([os.readlink(full)]), items)
-            return None, _opened(found._replace(inode=_hash(items)), iter([]), items)
+                return None, with_names(found, iter([os.readlink(full)]), items)
+            return None, with_names(found._replace(inode=_hash(items)), iter([]), items)
         if time.time_ns() - found.ctime_ns < _NEW_NS:
             self.before_reading(path, full, False)
         descriptor = os.open(full, _READ)
@@ -320,7 +320,7 @@ class Folder:
         if self._store_keys and found.size <= CHUNK_BYTES:
             content = map(self._without_key, content)
         found = found if path else found._replace(mode=found.mode | self._root_flags)
-        return _opened(found, content, xattrs.read(descriptor))
+        return with_names(found, content, xattrs.read(descriptor))
 
     def _without_key(self, data: bytes) -> bytes:
         """Pass on the content of a small file, or raise PermissionError if it contains the secret key of a store."""
@@ -442,7 +442,7 @@ def _hash(items: Mapping[bytes, bytes]) -> int:
     return zlib.crc32(attributes.pack(items))
 
 
-def _opened(found: Stat, content: Iterator[bytes], items: Mapping[bytes, bytes]) -> Opened:
+def with_names(found: Stat, content: Iterator[bytes], items: Mapping[bytes, bytes]) -> Opened:
     """Build an `Opened` with the names of the owner and the group, and of the accounts in the ACLs of ``items``."""
     if not items:
         return Opened(found, content, *_names(found.uid, found.gid))

@@ -428,6 +428,8 @@ class Keeper:
             if self._scanned and not self._round:
                 self._observer.review_watches()
                 await recorder.record_gaps(self._progress)
+            if self._scanned:
+                await recorder.record_parents()
             if self._scanned and await asyncio.to_thread(self._needs_scan):
                 self._observer.scan_soon()
             if noticed := self._observer.take_unannounced(scan=self._scanned and not self._backlog.files):

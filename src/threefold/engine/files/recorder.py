@@ -22,6 +22,7 @@ from threefold.engine.files.dating import time_of_change
 from threefold.engine.files.foreign_lines import foreign_lines
 from threefold.engine.files.gaps import GapBook
 from threefold.engine.files.observer import Primary, ProtectedSet
+from threefold.engine.files.parents import read_parents
 from threefold.engine.files.stored import StoredFiles
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
@@ -96,6 +97,7 @@ class Recorder:
         self.summary = catalogue.summary
         self.gaps = GapBook(protected.name, protected.location, protected.accept, self.summary, writer.run, moment.line)
         self._unstored = catalogue.summary.unstored.get(moment.line, ())
+        self._parents = catalogue.summary.parents
         self._set = protected
         self._primary = primary
         self._condition = condition
@@ -191,6 +193,14 @@ class Recorder:
         if progress().unstored != self._unstored or self.gaps.has_news:
             await self.writer.wait_for_room()
             self._send(Entry(completeness=(self.completeness,), unstored=progress().unstored))
+
+    async def record_parents(self) -> None:
+        """Send an entry without files if the owner, mode or ACL of a folder above the set has changed."""
+        parents = await asyncio.to_thread(read_parents, self._set.source)
+        if parents and parents != self._parents:
+            await self.writer.wait_for_room()
+            self._send(Entry(completeness=(self.completeness,), unstored=self._unstored, parents=parents))
+            self._parents = parents
 
     async def record_stop(self, progress: Callable[[], Progress]) -> None:
         """Store the position and the time at which the agent ends, and wait until that entry is on two stores.
@@ -322,8 +332,9 @@ def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, ru
     """
     line = line_of(primary.part, primary.timeline)
     summary = catalogue.summary
+    parents = read_parents(protected.source)
     if line in summary.branches:
-        return Entry(source=protected.location)
+        return Entry(source=protected.location, parents=parents)
     now = Moment(primary.part, primary.timeline, primary.forks, primary.position, recoveries=primary.recoveries)
     foreign = foreign_lines(catalogue, protected.source, primary.timeline)
     related = {each.line: each for each in summary.branches.values() if each.line not in foreign}
@@ -333,4 +344,5 @@ def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, ru
         branches=(branch,),
         completeness=(Completeness(line, min(inherited.up_to, branch.limit), inherited.pending),),
         source=protected.location,
+        parents=parents,
     )

@@ -25,6 +25,7 @@ from typing import Final, TypeVar
 from threefold.engine.files.holes import FileNamer
 from threefold.engine.files.mounts import mounted_within
 from threefold.engine.files.owners import OwnerRule, Owners, default_rule
+from threefold.engine.files.parents import create_parents
 from threefold.engine.files.restore_disk import is_temporary, opened_parent, sync_file_system
 from threefold.engine.files.restore_list import Piece, Read, WorkList
 from threefold.engine.files.restore_result import FULL_HINT, Listing, Restored
@@ -80,8 +81,10 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
     began = stores.clock.monotonic()
     target = _resolved(target, follow=follow and not under)
     trusted = NO_LIMIT if trusted_before_ns is None else trusted_before_ns
+    accounts = Owners(lambda: OwnerRule(owners) if owners else default_rule(catalogue, target))
+    with _disk_errors(target):
+        create_parents(target, catalogue.summary.parents, accounts)
     with _disk_errors(target), opened_parent(target) as top, closing(WorkList()) as work:
-        accounts = Owners(lambda: OwnerRule(owners) if owners else default_rule(catalogue, target))
         writer = Writer(
             top, target=target, under=under, existing=existing, trusted_before_ns=trusted,
             namer=FileNamer(stores.keyring), owners=accounts, work=work,

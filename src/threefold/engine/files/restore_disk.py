@@ -74,11 +74,7 @@ class Folders:
 
 @contextmanager
 def opened_parent(target: Path) -> Iterator[int]:
-    """Create and open the target's parent. New folders are open to all users, because the target has its own owner."""
-    for parent in reversed(target.parents):
-        if not parent.exists():
-            parent.mkdir(exist_ok=True)
-            parent.chmod(0o755)
+    """Open the folder that contains the target, and provide its descriptor."""
     descriptor = os.open(target.parent, getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY)
     try:
         yield descriptor

@@ -368,6 +368,8 @@ class FilesCopy:
         root, lineage = self._root, Lineage(catalogue.summary.branches, moment)
         aside = self._aside / f"{self._clock.now():%Y%m%dT%H%M%S.%fZ}"
         with disk_errors(root):
+            if not root.parent.exists():  # the restore creates it
+                return
             surplus = await find_surplus(entries, chosen, history)
             removal = asyncio.ensure_future(asyncio.to_thread(remove_surplus, root, surplus, aside, self._links))
             try:

@@ -23,9 +23,11 @@ from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import open_object, seal_object
 from threefold.storage.files import object_keys
+from threefold.storage.files import version as versions
 from threefold.storage.files.choice import Branch
 from threefold.storage.files.moment_format import moment_json, parse_moment
 from threefold.storage.files.notices import Notice, Notices, Volume, add_notices
+from threefold.storage.files.version import Version
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault import validation
 from threefold.storage.vault.chunker import CHUNK_ID_BYTES
@@ -105,6 +107,7 @@ class Entry:
     - ``stopped`` says that the agent ends with this entry.
     - ``notices`` has the new and the changed notices.
     - ``volumes`` has all volumes, or is None if they are unchanged.
+    - ``parents`` has the folders above the set, with absolute paths, or is empty if they are unchanged.
     """
 
     versions: bytes = b""
@@ -122,6 +125,7 @@ class Entry:
     stopped: bool = False
     notices: tuple[Notice, ...] = ()
     volumes: tuple[Volume, ...] | None = None
+    parents: tuple[Version, ...] = ()
 
 
 @dataclass(slots=True)
@@ -142,6 +146,7 @@ class Summary:
     stopped: bool = False
     notices: Notices = field(default_factory=dict)
     volumes: tuple[Volume, ...] = ()
+    parents: tuple[Version, ...] = ()
 
     def add(self, run: int, slot: int, entry: Entry) -> None:
         """Update the summary with the next entry of the journal, which is in this slot of this run."""
@@ -154,6 +159,7 @@ class Summary:
         self.known_us = entry.known_us or self.known_us
         self.stopped = entry.stopped if entry.completeness else self.stopped
         self.volumes = self.volumes if entry.volumes is None else entry.volumes
+        self.parents = entry.parents or self.parents
         add_notices(self.notices, entry.notices)
         if slot == 0 and entry.follows[0]:
             self.ends[entry.follows[0]] = entry.follows[1]
@@ -208,6 +214,7 @@ def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: b
         "stopped": entry.stopped,
         "notices": entry.notices,
         "volumes": entry.volumes,
+        "parents": _parents_field(entry.parents),
         "chunks": len(entry.chunks),
     }
     return _encode(record, entry.chunks + entry.versions, key, keyring, nonce) + pack
@@ -233,6 +240,7 @@ def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes
         "stopped": summary.stopped,
         "notices": list(summary.notices.values()),
         "volumes": summary.volumes,
+        "parents": _parents_field(summary.parents),
         "expired": summary.expired,
         "ends": list(summary.ends.items()),
         "containers": manifest.containers,
@@ -271,6 +279,7 @@ def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
         stopped=record.get("stopped", False),
         notices=tuple(map(Notice._make, record.get("notices", ()))),
         volumes=None if record.get("volumes") is None else tuple(map(Volume._make, record["volumes"])),
+        parents=_parse_parents(record),
     )
 
 
@@ -293,6 +302,7 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
         stopped=record.get("stopped", False),
         notices={each.identity: each for each in map(Notice._make, record.get("notices", ()))},
         volumes=tuple(map(Volume._make, record.get("volumes", ()))),
+        parents=_parse_parents(record),
     )
     containers = tuple(Container(*each) for each in record["containers"])
     return Manifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])
@@ -342,8 +352,19 @@ def joined(entries: Sequence[Entry]) -> Entry:
             healed=found.healed + entry.healed,
             notices=found.notices + entry.notices,
             volumes=found.volumes if entry.volumes is None else entry.volumes,
+            parents=entry.parents or found.parents,
         )
     return found
+
+
+def _parents_field(parents: Sequence[Version]) -> list[str]:
+    """Encode the folders above a set for a header."""
+    return [versions.encode(each).hex() for each in parents]
+
+
+def _parse_parents(record: Mapping[str, Any]) -> tuple[Version, ...]:
+    """Read the folders above a set from a header. That of an earlier build has none."""
+    return tuple(versions.decode(bytes.fromhex(each)) for each in record.get("parents", ()))
 
 
 def _branch_fields(branches: Sequence[Branch]) -> dict[str, Any]:

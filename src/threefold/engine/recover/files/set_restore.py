@@ -26,6 +26,7 @@ from threefold.engine.files.in_place import stored_as_folders
 from threefold.engine.files.later_placing import can_place_in
 from threefold.engine.files.later_record import remove_record
 from threefold.engine.files.mounts import mounted_within
+from threefold.engine.files.parents import guessed_parent_notes, is_recorded
 from threefold.engine.files.restore import Existing, Restored, restore_files
 from threefold.engine.files.retired import began_us, retired_sets
 from threefold.engine.files.source import excluding
@@ -178,9 +179,9 @@ class _FilesRecovery:
         for each in sets:
             if each.into and each.follows:
                 with _keeping_error(each):
-                    has_new_parent = self._has_new_parent(each.into)
+                    guessed = self._has_unknown_parent(each.into, ready[each.name])
                     await self.later.begin(each.into, ready[each.name], self._owners(each))
-                    each.notes += _exposure(each.into) if has_new_parent else ()
+                    each.notes += guessed_parent_notes(each.into) if guessed else ()
 
     async def _catalogue(self, found: RecoveredSet) -> Catalogue:
         """Return the set's whole list of files, which is read from the stores at the first call."""
@@ -355,7 +356,7 @@ class _FilesRecovery:
         if found.into.parent == self._request.folder:
             with disk_errors(found.into.parent):  # private, because a parent folder may have protected the original
                 found.into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        new_parent = self._has_new_parent(found.into)
+        guessed = self._has_unknown_parent(found.into, catalogue)
         chosen = catalogue.select(self._moment)
         is_first_merge = str(found.into) in self._record["merged"] and not found.resumed
         existing = Existing.ADOPT if found.name in self._compared or is_first_merge else Existing.RESUME
@@ -372,7 +373,7 @@ class _FilesRecovery:
             links=self._links(found, found.into, catalogue),
         )
         await self._conclude(found, found.restored, catalogue)
-        found.notes += _exposure(found.into) if new_parent else ()
+        found.notes += guessed_parent_notes(found.into) if guessed else ()
 
     async def _check_selection(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         """Report if an earlier run chose other files for the set. They stay, because the user may have changed them."""
@@ -395,10 +396,11 @@ class _FilesRecovery:
             self._save(self._record)
             await asyncio.to_thread(_remove_record, found.into)
 
-    def _has_new_parent(self, path: Path) -> bool:
-        """Decide whether restoring a set to ``path`` creates a parent folder that belongs to no set."""
+    def _has_unknown_parent(self, path: Path, catalogue: Catalogue) -> bool:
+        """Decide whether restoring a set to ``path`` creates a parent folder whose owner and mode are not stored."""
         in_a_set = any(str(each) in self._record["taken"] for each in path.parents)
-        return not in_a_set and not os.path.lexists(path.parent)
+        is_stored = in_a_set or is_recorded(path.parent, catalogue.summary.parents)
+        return not is_stored and not os.path.lexists(path.parent)
 
     def _links(self, found: RecoveredSet, root: Path, catalogue: Catalogue) -> frozenset[bytes]:
         """Return the symbolic links in the set's folder through which the restore may write.
@@ -454,18 +456,6 @@ def _has_only(folder: Path, own: Sequence[bytes]) -> bool:
     """
     names = {os.fsdecode(each.partition(b"/")[0]) for each in own}
     return bool(names) and all(each.name in names for each in folder.iterdir())
-
-
-def _exposure(path: Path) -> list[str]:
-    """Return a warning if other users can read a set whose parent folder the restore had to create.
-
-    The stores lack the mode of the original parent folder, which may have been private.
-    """
-    with suppress(OSError):
-        if path.stat().st_mode & 0o004:
-            parent = shown_path(str(path.parent))
-            return [f"{parent} was missing, and is now open to all users: if it was private, set its owner and mode"]
-    return []
 
 
 def _obstacle(path: Path, kind: Kind) -> str:
