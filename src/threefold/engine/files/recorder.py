@@ -268,7 +268,7 @@ class Recorder:
         reads, now_us = batch.reads.values(), self._primary.now_us()
         versions = [self._stamped(each, now_us) for each in reads]
         for read, version in zip(reads, versions, strict=True):
-            self._condition.stored(version, read.previous, now_us, moved=bool(read.reused))
+            self._condition.stored(version, read.previous, now_us, moved=bool(read.reused), appended=read.appended)
         records = b"".join(map(encode, versions))
         released = {name for each in reads if each.previous for name in each.previous.chunks}
         named = {name for each in versions for name in each.chunks}
