@@ -15,21 +15,21 @@ import psycopg
 from psycopg import pq
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.postgres import server_errors
+from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses
 from threefold.postgres.host_choice import Host, HostState, Role
 
 _APPLICATION: Final = "threefold hosts"
 # After a promotion, the control file has the old timeline until the next checkpoint. The name of the WAL file is new.
-_QUERY: Final = """
+_QUERY: Final = f"""
 SELECT pg_catalog.pg_is_in_recovery(), (pg_catalog.pg_control_system()).system_identifier,
        CASE WHEN pg_catalog.pg_is_in_recovery()
             THEN pg_catalog.to_hex(greatest((pg_catalog.pg_control_checkpoint()).timeline_id,
                                             (pg_catalog.pg_control_recovery()).min_recovery_end_timeline))
             ELSE pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8) END,
-       extract(epoch FROM pg_catalog.pg_postmaster_start_time())
-"""
+       extract(epoch FROM pg_catalog.pg_postmaster_start_time()), {maintenance.IN_THE_WAY}
+"""  # noqa: S608 - only constants
 
 
 class HostProbe:
@@ -69,20 +69,23 @@ class HostProbe:
         Raises ThreefoldError if both fail, or if the attempt to connect has timed out.
         """
         try:
-            self._connection = self._connection or await self._connect()
-            in_recovery, system_id, timeline, started = await _row(self._connection.pgconn, _QUERY)
+            self._connection = self._connection or await maintenance.connect(await self._conninfo())
+            in_recovery, system_id, timeline, started, in_the_way = await _row(self._connection.pgconn, _QUERY)
         except psycopg.Error as error:
             self.close()
             if not isinstance(error, psycopg.errors.ConnectionTimeout):
                 with suppress(psycopg.Error):
                     return await self._ask_walsender()
             raise server_errors.of_connection(error) from None
+        if not maintenance.may_stay(self._host.dsn, self._connection, in_the_way=in_the_way == "t"):
+            self.close()
         role = Role.REPLICA if in_recovery == "t" else Role.WRITABLE
         return HostState(self._host, role, int(system_id) % 2**64, int(timeline, 16), started)
 
     async def _ask_walsender(self) -> HostState:
         """Query the host's state over a temporary replication connection, for a host that refuses a normal session."""
-        self._connection = await self._connect(replication="true")
+        conninfo = await self._conninfo(replication="true")
+        self._connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True)
         try:
             (standby,) = await _row(self._connection.pgconn, "SHOW in_hot_standby")
             system_id, timeline, *_ = await _row(self._connection.pgconn, "IDENTIFY_SYSTEM")
@@ -90,10 +93,9 @@ class HostProbe:
             self.close()
         return HostState(self._host, Role.WRITABLE if standby == "off" else Role.REPLICA, int(system_id), int(timeline))
 
-    async def _connect(self, **more: str) -> psycopg.AsyncConnection[Any]:
-        """Open a connection to the host, with the additional connection parameters ``more``."""
-        conninfo = await with_addresses(checked_conninfo(self._host.dsn, application_name=_APPLICATION, **more))
-        return await psycopg.AsyncConnection.connect(conninfo, autocommit=True)
+    async def _conninfo(self, **more: str) -> str:
+        """Return the host's connection string, with the additional connection parameters ``more``."""
+        return await with_addresses(checked_conninfo(self._host.dsn, application_name=_APPLICATION, **more))
 
 
 async def _row(pg: pq.abc.PGconn, query: str) -> list[str]:

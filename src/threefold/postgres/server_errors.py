@@ -46,7 +46,7 @@ _REJECTIONS: tuple[tuple[str, str], ...] = (
 )
 _TEMPORARY: tuple[tuple[str, str], ...] = (
     (r"max_wal_senders|connection slots|too many (clients|connections)", "raise max_wal_senders or max_connections"),
-    (r"starting up|shutting down|recovery", "it is retried automatically"),
+    (r"starting up|shutting down|recovery|is being copied", "it is retried automatically"),
 )
 
 
@@ -85,6 +85,11 @@ def of_connection(error: psycopg.Error) -> ThreefoldError:
         f"cannot connect to the primary: {one_line(text)}",
         hint="is it running, and is the address in system.dsn right?",
     )
+
+
+def is_refusal(error: ThreefoldError) -> bool:
+    """Decide whether the server answered and refused the login, so that waiting does not help."""
+    return isinstance(error, BadInput) or "pg_hba.conf" in error.message or "primary refused" in error.message
 
 
 def _with_role(hint: str, error: psycopg.Error) -> str:

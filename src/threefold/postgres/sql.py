@@ -18,7 +18,7 @@ from psycopg.rows import dict_row
 
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import Unavailable
-from threefold.postgres import pooler, server_errors
+from threefold.postgres import maintenance, pooler, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.text_loader import with_text
@@ -29,11 +29,12 @@ Row = dict[str, Any]
 class SqlLink:
     """One read-only session."""
 
-    def __init__(self, connection: psycopg.AsyncConnection[Row], timeout_s: float) -> None:
+    def __init__(self, connection: psycopg.AsyncConnection[Row], timeout_s: float, dsn: str = "") -> None:
         """Wrap an open connection, on which each query must be answered within ``timeout_s`` seconds."""
         self._connection = connection
         self._timeout_s = timeout_s
         self.pooled = False
+        self._dsn = dsn  # which has opened the connection; only `gives_way` needs it
 
     async def restrict(self) -> None:
         """Make all queries read-only, and let them find only PostgreSQL's own functions."""
@@ -53,6 +54,11 @@ class SqlLink:
                 await self._connection.execute("SET TRANSACTION READ ONLY; SET LOCAL search_path = pg_catalog")
                 return await (await self._connection.execute(query.encode(), params)).fetchall()
 
+    async def gives_way(self) -> bool:
+        """Ask whether this session has to end, because a statement waits to copy, rename or drop its database."""
+        (row,) = await self.rows(f"SELECT {maintenance.IN_THE_WAY} AS in_the_way")
+        return maintenance.gives_way(self._dsn, self._connection, in_the_way=row["in_the_way"])
+
     @contextmanager
     def _limited(self) -> Iterator[None]:
         """Limit the queries in this context to the session's timeout, and convert their errors to Threefold's."""
@@ -70,7 +76,10 @@ class SqlLink:
 async def read_only_session(
     dsn: str, *, dbname: str | None = None, application_name: str = "threefold check", timeout_s: float = 12
 ) -> AsyncIterator[SqlLink]:
-    """Open a read-only session on ``dsn``, or on another database (``dbname``) of the same server.
+    """Open a read-only session on the server of ``dsn``, in the database ``dbname``.
+
+    Without ``dbname``, the session is for questions about the whole server, and maintenance.py chooses the database.
+    With "", it is that of ``dsn``.
 
     Of several hosts it takes the primary. ``timeout_s`` applies to the search, the connection, and each query.
     """
@@ -79,12 +88,15 @@ async def read_only_session(
     conninfo = checked_conninfo(dsn, **more | ({"dbname": dbname} if dbname else {}))
     try:
         async with asyncio.timeout(timeout_s):
-            connection = await psycopg.AsyncConnection[Row].connect(conninfo, autocommit=True, row_factory=dict_row)
+            if dbname is None:
+                connection = await maintenance.connect(conninfo, row_factory=dict_row)
+            else:
+                connection = await psycopg.AsyncConnection[Row].connect(conninfo, autocommit=True, row_factory=dict_row)
     except psycopg.Error as error:
         raise server_errors.of_connection(error) from None
     except TimeoutError:
         raise Unavailable(f"the database did not answer within {timeout_s:g} s") from None
     async with connection:
-        link = SqlLink(with_text(connection), timeout_s)
+        link = SqlLink(with_text(connection), timeout_s, dsn)
         await link.restrict()
         yield link

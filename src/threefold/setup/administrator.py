@@ -11,6 +11,7 @@ import pwd
 import shlex
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from threefold.engine.health.manager_advice import RELOAD, admit, change, drop_s
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.sql_text import identifier
+from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
 from threefold.postgres.server_errors import one_line
@@ -40,6 +42,7 @@ from threefold.setup.primary_steps import (
     wait_settings,
 )
 from threefold.setup.row_grants import lacking_grants
+from threefold.storage.vault.server_record import grant_rules, revoke_rules
 
 _SOCKET_DIR: Final = "/var/run/postgresql"  # only PostgreSQL's user can write there, unlike /tmp
 _THIS_HOST: Final = frozenset({"", "localhost", "127.0.0.1", "::1"})
@@ -106,15 +109,29 @@ class Administrator:
     async def prepare_role(self, primary: ExistingPrimary) -> None:
         """Create the role, or grant what it lacks. An existing role keeps its password: others may use it."""
         async with self._session(primary) as connection:
-            found = await _rows(connection, RIGHTS, primary.role)
-            rights = Rights(True, **found[0]) if found else Rights()
+            rights = await _rights(connection, primary)
             await _rows(connection, "BEGIN")  # a role without its password would not be repaired by the next start
             await self._apply(connection, role_statements(primary.role, primary.database, rights))
-            if not found:
+            if not rights.exists:
                 await _set_password(connection, primary)
-                rights = Rights(True, **(await _rows(connection, RIGHTS, primary.role))[0])
+                rights = await _rights(connection, primary)
                 await self._apply(connection, role_statements(primary.role, primary.database, rights))  # CONNECT
             await _rows(connection, "COMMIT")
+
+    async def place_rule_grant(self, primary: ExistingPrimary) -> None:
+        """Let the role read the access rules in ``postgres`` only, or in its own database if ``postgres`` refuses it.
+
+        The role must be able to log in. postgres/rule_grants.py says why the database matters.
+        """
+        database = maintenance.DATABASE if await primary.admits(maintenance.DATABASE) else primary.database
+        async with self._session(primary, database) as connection:
+            if not (await _rights(connection, primary)).reads_rules:
+                self._note(f"in database {database}:")
+                await self._apply(connection, [grant_rules(primary.role)])
+        for other in await primary.misplaced_grants():
+            async with self._session(primary, other) as connection:
+                self._note(f"in database {other}, so that its owner can restore a dump of it:")
+                await self._apply(connection, [revoke_rules(primary.role)])
 
     async def allow_lookup(self, primary: ExistingPrimary, database: str, references: Sequence[str]) -> None:
         """Grant what the role lacks to look up the files of the rows in a database. Raises Refused, Unavailable."""
@@ -324,23 +341,30 @@ class Administrator:
     def _connect(self, primary: ExistingPrimary) -> _Connection:
         return self._peer(primary) or self._by_password(primary)
 
-    def _parameters(self, primary: ExistingPrimary, database: str) -> dict[str, str]:
+    def _parameters(self, primary: ExistingPrimary) -> dict[str, str]:
         shared = {name: value for name, value in primary.parameters.items() if name not in _OWN_LOGIN}
-        given = {name: str(value) for name, value in self._given.items()} | ({"dbname": database} if database else {})
+        given = {name: str(value) for name, value in self._given.items()}
         merged = shared | given | {"user": self.name, "application_name": "threefold administrator"}
         if "host" in given and "," not in given["host"] and "," in merged.get("port", ""):
             merged["port"] = _port_of(given["host"], shared)
         return merged
 
     def _by_password(self, primary: ExistingPrimary, database: str = "") -> _Connection:
-        return _open(self._parameters(primary, database) | ({"password": self.password} if self.password else {}))
+        password = {"password": self.password} if self.password else {}
+        return _open_first(self._parameters(primary) | password, self._databases(primary, database))
+
+    def _databases(self, primary: ExistingPrimary, database: str) -> list[str]:
+        """List the databases to try: the one that the caller or --admin names, or else all that are likely to exist."""
+        if named := database or self._given.get("dbname"):
+            return [str(named)]
+        return list(dict.fromkeys((maintenance.DATABASE, primary.database, maintenance.TEMPLATE)))
 
     def _peer(self, primary: ExistingPrimary, database: str = "") -> _Connection | None:
         """Log in as the system user of the role's name, as `sudo -u postgres psql` does. None if that is impossible.
 
         Call it from the event loop's thread: no child process may start while this process has the other user's id.
         """
-        parameters = self._parameters(primary, database)
+        parameters = self._parameters(primary)
         host = parameters.pop("hostaddr", "") or parameters.get("host", "")
         folder, port = host, parameters.get("port", "5432")
         if host in _THIS_HOST:
@@ -353,7 +377,7 @@ class Administrator:
         with suppress(KeyError, PermissionError, psycopg.Error):
             os.seteuid(pwd.getpwnam(self.name).pw_uid)
             try:
-                return _open(parameters | {"host": folder})
+                return _open_first(parameters | {"host": folder}, self._databases(primary, database))
             finally:
                 os.seteuid(own)
         return None
@@ -380,6 +404,19 @@ def _socket_folder(port: str) -> str:
     return ""
 
 
+def _open_first(parameters: dict[str, str], databases: Sequence[str]) -> _Connection:
+    """Log in to the first of these databases that admits the login. Raises psycopg.Error."""
+    errors = []
+    for database in databases:
+        try:
+            return _open(parameters | {"dbname": database})
+        except psycopg.Error as error:
+            if not maintenance.may_depend_on_database(error):
+                raise
+            errors.append(error)
+    raise next((error for error in errors if "password" in str(error)), errors[0])
+
+
 def _open(parameters: dict[str, str]) -> _Connection:
     dsn = login_dsn(checked_conninfo("", **parameters))
     return with_text(psycopg.connect(dsn, autocommit=True, row_factory=dict_row))
@@ -397,6 +434,13 @@ async def _set_password(connection: _Connection, primary: ExistingPrimary) -> No
     if password := primary.parameters.get("password"):
         verifier = connection.pgconn.encrypt_password(password.encode(), b"", b"scram-sha-256").decode()
         await _rows(connection, sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(primary.role), verifier))
+
+
+async def _rights(connection: _Connection, primary: ExistingPrimary) -> Rights:
+    """Read the role's rights. None is missing in template1, because each new database would inherit a grant."""
+    found = await _rows(connection, RIGHTS, primary.database, primary.role)
+    rights = Rights(True, **found[0]) if found else Rights()
+    return replace(rights, reads_rules=True) if connection.info.dbname == maintenance.TEMPLATE else rights
 
 
 async def _commits(connection: _Connection) -> Commits:

@@ -9,7 +9,7 @@ import shutil
 import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +25,8 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database
+from threefold.postgres.server_errors import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.setup import slot_limit
 from threefold.setup.primary_steps import Commits, Rights
@@ -35,11 +37,12 @@ _FIRST_NOTE_S: Final = 15.0
 _NOTE_INTERVAL_S: Final = 300.0
 RIGHTS: Final = """
 SELECT (rolreplication OR rolsuper) AND rolcanlogin AS replication,
-       has_database_privilege(oid, current_database(), 'CONNECT') AS connect,
+       NOT EXISTS (SELECT FROM pg_database d
+           WHERE datname = %s AND NOT has_database_privilege(r.oid, d.oid, 'CONNECT')) AS connect,
        pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor,
        has_table_privilege(oid, 'pg_hba_file_rules', 'SELECT')
            AND has_function_privilege(oid, 'pg_hba_file_rules()', 'EXECUTE') AS reads_rules
-FROM pg_roles WHERE rolname = %s
+FROM pg_roles r WHERE rolname = %s
 """
 # An agent that has not confirmed yet reports no flush position. The guard uses our names, but stores nothing.
 COMMITS: Final = f"""
@@ -59,13 +62,14 @@ SELECT current_setting('synchronous_standby_names') AS names,
 class Access:
     """Whether the role can work. ``rights``: None if it cannot log in. ``lines``: those that pg_hba.conf lacks.
 
-    ``manager``: None also if the role cannot log in.
+    ``manager``: None also if the role cannot log in. ``misplaced_grants``: see postgres/rule_grants.py.
     """
 
     rights: Rights | None
     lines: tuple[str, ...]
     error: ThreefoldError | None
     manager: Manager | None = None
+    misplaced_grants: tuple[str, ...] = ()
 
     @property
     def sufficient(self) -> bool:
@@ -73,7 +77,7 @@ class Access:
 
     @property
     def complete(self) -> bool:
-        return self.sufficient and self.rights is not None and self.rights.reads_rules
+        return self.sufficient and self.rights is not None and self.rights.reads_rules and not self.misplaced_grants
 
 
 def commits_of(row: dict[str, Any]) -> Commits:
@@ -129,6 +133,14 @@ class ExistingPrimary:
                     return bool(Commits(await link.show("synchronous_standby_names"), None, frozenset()).awaited)
         return False
 
+    async def admits(self, database: str) -> bool:
+        """Try whether the role can log in to this database. Raises ThreefoldError if that is unknown."""
+        return await admits(self.dsn, database, _NAME)
+
+    async def misplaced_grants(self) -> tuple[str, ...]:
+        """List the databases whose grant on the access rules belongs into ``postgres``. Raises ThreefoldError."""
+        return await misplaced_grants(self.dsn, _NAME)
+
     async def has_slot(self, slot: str) -> bool:
         """Ask the primary whether it has this replication slot. Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
@@ -168,21 +180,24 @@ class ExistingPrimary:
         ``password_is_right``: every refusal then calls for a line, also that of a rule that wants a certificate.
         """
         rights, manager, errors = None, None, {}
+        misplaced: tuple[str, ...] = ()
         try:
             async with read_only_session(self.dsn, application_name=_NAME) as sql:
                 if (await sql.rows("SELECT pg_is_in_recovery() AS replays"))[0]["replays"]:
                     raise Unavailable("the server of [system] dsn is a standby, or is being recovered")
-                rights = Rights(True, **(await sql.rows(RIGHTS, self.role))[0])
+                rights = Rights(True, **(await sql.rows(RIGHTS, self.database, self.role))[0])
                 manager = await manager_in(sql)
+            rights = replace(rights, reads_rules=await rules_database(self.dsn, _NAME) is not None)
+            misplaced = await self.misplaced_grants()
         except ThreefoldError as error:
-            if not _is_refusal(error):
+            if not is_refusal(error):
                 raise
             errors["all"] = error
         try:
             async with await ReplicationLink.connect(self.dsn, application_name=_NAME):
                 pass
         except ThreefoldError as error:
-            if _is_refusal(error):  # `threefold check` reports the others, such as max_wal_senders
+            if is_refusal(error):  # `threefold check` reports the others, such as max_wal_senders
                 errors["replication"] = error
         refused = {
             name: each.message for name, each in errors.items() if password_is_right or is_access_rule(each.message)
@@ -193,7 +208,7 @@ class ExistingPrimary:
             address = _own_network(address) or address
         tls = self.parameters.get("sslmode", "").startswith(("require", "verify"))
         lines = tuple(access_line(database, self.role, address, tls=tls) for database in refused if address)
-        return Access(rights, lines, next(iter(errors.values()), None), manager)
+        return Access(rights, lines, next(iter(errors.values()), None), manager, misplaced)
 
     def _own_address(self) -> str:
         """The address from which this machine reaches the primary; empty if it is unknown. Sends nothing."""
@@ -223,8 +238,3 @@ def _is_of_host(interface: str) -> bool:
         folder = Path("/sys/class/net", interface)
         return (folder / "iflink").read_text() == (folder / "ifindex").read_text()
     return False
-
-
-def _is_refusal(error: ThreefoldError) -> bool:
-    """Whether the server answered and refused the login, so that waiting does not help."""
-    return isinstance(error, BadInput) or "pg_hba.conf" in error.message or "primary refused" in error.message

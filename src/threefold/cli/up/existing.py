@@ -299,6 +299,11 @@ class ExistingPrimarySteps:
             deadline = self._clock.monotonic() + _RELOAD_S
             while (access := await self.primary.access()).error and self._clock.monotonic() < deadline:
                 await self._clock.sleep(_POLL_S)
+        if access.sufficient and not access.complete:
+            try:
+                await administrator.place_rule_grant(self.primary)
+            except ThreefoldError as error:  # the protection does not depend on it
+                self._output.warn(with_hint(error))
         return access
 
     async def _check(self, stack: Stack, *, refuse: bool) -> None:

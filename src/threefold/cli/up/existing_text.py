@@ -72,7 +72,7 @@ def not_prepared(home: Home, primary: ExistingPrimary, access: Access, *, applie
         )
     steps = [f"to apply what it needs:  threefold up {_folder(home)} --admin postgres"]
     if statements := role_statements(primary.role, primary.database, access.rights or Rights()):
-        steps += [f"Or run as a superuser, in psql on the database {primary.database}:"]
+        steps += ["Or run as a superuser, in psql on the database postgres:"]
         steps += [f"  {statement}" for statement in statements]
     if access.rights is None:
         steps += [set_password, f"The password is in {password}."]

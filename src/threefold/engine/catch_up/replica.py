@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import psutil
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import dict_row
 
 from threefold.engine.catch_up.decision import ReplicaState
@@ -22,6 +22,7 @@ from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.protect.replica import Replica
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
+from threefold.postgres import maintenance
 from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.sql import Row, SqlLink
@@ -210,11 +211,11 @@ class LocalReplica:
         own = {"application_name": "threefold catch-up", "options": "-c search_path=pg_catalog"}
         for login, replication in product(self._logins, ("database", "false")):
             given: dict[str, Any] = {"dbname": "postgres", **self._address, **conninfo_to_dict(login), **own}
-            given |= {"replication": replication, "target_session_attrs": "any", "prepare_threshold": None}
+            given |= {"replication": replication, "target_session_attrs": "any"}
             self._replicates = replication == "database"
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
-                    opening = psycopg.AsyncConnection[Row].connect(**given, autocommit=True, row_factory=dict_row)
+                    opening = maintenance.connect(make_conninfo(**given), prepare_threshold=None, row_factory=dict_row)
                     return with_text(await opening)
             except (psycopg.Error, TimeoutError) as error:
                 reasons.append(one_line(str(error)) or f"no answer within {_TIMEOUT_S} s")

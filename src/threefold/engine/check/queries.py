@@ -26,6 +26,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
 from threefold.postgres import hosts
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.rule_grants import rules_database
 from threefold.postgres.sql import Row, SqlLink, read_only_session
 
 __all__ = ["Facts", "judge", "query_primary", "try_replication"]
@@ -39,8 +40,7 @@ async def query_primary(dsn: str, slot: str) -> Facts:
     async with read_only_session(dsn) as sql:
         (who,) = await sql.rows(
             "SELECT rolname, rolreplication OR rolsuper AS replication, pg_is_in_recovery() AS in_recovery,"
-            " pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor, has_table_privilege('pg_hba_file_rules', 'SELECT')"
-            " AND has_function_privilege('pg_hba_file_rules()', 'EXECUTE') AS reads_rules"
+            " pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor"
             " FROM pg_roles WHERE rolname = current_user"
         )
         # Only the server's own values. Those that ALTER ROLE or ALTER DATABASE override are read separately.
@@ -66,7 +66,7 @@ async def query_primary(dsn: str, slot: str) -> Facts:
             tablespaces=await _tablespaces(sql),
             size_bytes=await _size(sql),
             pooled=sql.pooled,
-            reads_rules=who["reads_rules"],
+            reads_rules=await rules_database(dsn, "threefold check") is not None,
             manager=manager,
             nodes=await query_nodes(dsn) if manager or hosts.has_several(dsn) else (),
         )

@@ -25,6 +25,7 @@ from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.sql_text import identifier
 from threefold.kernel.words import first_line
+from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.text_loader import with_text
@@ -42,10 +43,11 @@ SET LOCAL statement_timeout = {statement_ms}; SET LOCAL lock_timeout = {lock_ms}
 SET LOCAL idle_in_transaction_session_timeout = '10s';
 SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL jit = off; SET LOCAL cursor_tuple_fraction = 1
 """
-_GIVE_WAY: Final = """
-SELECT pg_catalog.pg_cancel_backend(%(pid)s) FROM pg_catalog.pg_locks
-WHERE NOT granted AND %(pid)s = ANY(pg_catalog.pg_blocking_pids(pid)) LIMIT 1
-"""
+_GIVE_WAY: Final = f"""
+SELECT pg_catalog.pg_cancel_backend(%(pid)s)
+WHERE EXISTS (SELECT FROM pg_catalog.pg_locks WHERE NOT granted AND %(pid)s = ANY(pg_catalog.pg_blocking_pids(pid)))
+   OR pg_catalog.current_database() IN ({maintenance.LOCKED_DATABASES})
+"""  # noqa: S608 - only constants
 _ELSEWHERE: Final = QueryName("the query for files at another provider", "this version of the application is not known")
 _WORDS: Final = re.compile(
     r"""--[^\n]* | /\*.*?\*/ | [Ee]'(?:[^'\\]|\\.|'')*' | '[^']*' | (?P<tag>\$\w*\$).*?(?P=tag)  # comments and literals
@@ -86,7 +88,7 @@ async def _give_way(watching: Connection, pid: int, clock: Clock) -> str:
             await clock.sleep(_GIVE_WAY_S)
     except psycopg.Error as error:
         return f"the query was ended: {first_line(error)}"
-    return "the query was ended, because another session needed its table"
+    return "the query was ended, because another session needed its table or database"
 
 
 async def _end(task: asyncio.Task[Any], connection: Connection) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, Self
 
@@ -15,11 +16,11 @@ from threefold.engine.health.agent_links import STAND_IN, WalSender
 from threefold.engine.production.server_marks import ServerMarks, identify_server
 from threefold.engine.production.standing import Server
 from threefold.kernel.deadline import deadline
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.sql_text import literal
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.postgres import server_errors
+from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses
 from threefold.postgres.hosts import primary_dsn
@@ -32,7 +33,8 @@ _ORIGIN_SESSION: Final = "origin for threefold"
 _SETUP: Final = "SET search_path = pg_catalog; SET default_transaction_read_only = on"
 _SERVER: Final = """
 SELECT (SELECT system_identifier FROM pg_control_system()) AS system, pg_has_role('pg_read_all_stats', 'USAGE') AS sees,
-       CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline
+       CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline,
+       extract(epoch FROM pg_postmaster_start_time()) AS started
 """
 # The waiting commits are read first. Each has flushed its WAL, so the flush position that is read next covers them all.
 _READING: Final = """
@@ -40,7 +42,7 @@ SELECT ARRAY(SELECT concat_ws(' ', pid, query_start) FROM pg_stat_get_activity(N
               ORDER BY query_start DESC) AS waiting,
        (pg_current_wal_flush_lsn() - '0/0')::int8 AS wal_end, current_setting('synchronous_standby_names') AS names,
        (SELECT (restart_lsn - '0/0')::int8 FROM pg_replication_slots WHERE slot_name = {slot}) AS stored,
-       ARRAY(SELECT slot_name::text FROM pg_replication_slots) AS slots,
+       ARRAY(SELECT slot_name::text FROM pg_replication_slots) AS slots, {in_the_way} AS in_the_way,
        (SELECT coalesce(json_agg(json_build_array(application_name, state, sync_state, false, (flush_lsn - '0/0')::int8,
                                                   (replay_lsn - '0/0')::int8, (write_lsn - '0/0')::int8, pid)), '[]')
           FROM pg_stat_replication WHERE state IS NOT NULL) AS senders
@@ -52,14 +54,19 @@ _Connection = psycopg.AsyncConnection[dict[str, Any]]
 class Session:
     """The guard's SQL session on the primary, in which it watches the commits and from which it opens stand-ins.
 
+    Where a session may not stay (postgres/maintenance.py), each question has a connection of its own. A replication
+    connection, which is in no database, then shows the session's name to other processes.
+
     Its methods raise ThreefoldError, after which it must be closed.
     """
 
-    def __init__(self, connection: _Connection, dsn: str, slot: str, name: str) -> None:
-        """Wrap the open ``connection`` to the primary at ``dsn``. ``slot`` is the replication slot to observe."""
-        self._connection = connection
+    def __init__(self, dsn: str, slot: str, name: str) -> None:
+        """Prepare a session on the primary at ``dsn``. ``slot`` is the replication slot to observe."""
+        self._connection: _Connection | None = None
+        self._presence: ReplicationLink | None = None
+        self._identity: dict[str, Any] = {}  # the first connection's row of `_SERVER`
         self._dsn = dsn
-        self._reading = _READING.format(slot=literal(slot))
+        self._reading = _READING.format(slot=literal(slot), in_the_way=maintenance.IN_THE_WAY)
         self._name = name
         self._marks = ServerMarks(slot)
         self._server = Server(0, 0)
@@ -71,11 +78,7 @@ class Session:
         Of several hosts in ``dsn``, this takes the newest primary. ``slot`` is the DRaaS server's replication slot.
         """
         server = await primary_dsn(dsn, timeout_s=_TIMEOUT_S)
-        try:
-            connection = await _connect(server, application_name=name)
-        except Unavailable:  # waiting commits may have taken all connections; WAL senders have a limit of their own
-            connection = await _connect(server, application_name=name, replication="database")
-        session = cls(connection, server, slot, name)
+        session = cls(server, slot, name)
         try:
             await session._identify()
         except BaseException:
@@ -87,12 +90,14 @@ class Session:
         """Ask the primary which commits wait, where its WAL ends, and how far each standby has confirmed."""
         (row,) = await self._rows(self._reading)
         senders = tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"])
+        if self._presence is not None and all(each.pid != self._presence.pid for each in senders):
+            await self._end_presence()
         stored = row["stored"] or 0
         server = self._marks.added_to(self._server, row["slots"])
         return Reading(server, row["names"], row["wal_end"], tuple(row["waiting"]), senders, stored)
 
     def use_password(self, password: str | None) -> None:
-        """Use another password for the stand-ins. The session itself needs no new login."""
+        """Use another password for all later connections."""
         self._dsn = make_conninfo(self._dsn, password=password)
 
     async def rename(self, name: str) -> None:
@@ -100,6 +105,14 @@ class Session:
         if name != self._name:
             await self._rows(f"SELECT set_config('application_name', {literal(name)}, false)")
             self._name = name
+            await self._end_presence()
+        if self._connection is not None:
+            await self._end_presence()
+        elif self._presence is None:
+            with suppress(ThreefoldError):  # the guard works without it
+                self._presence = await ReplicationLink.connect(
+                    self._dsn, application_name=name, connect_timeout_s=_TIMEOUT_S
+                )
 
     async def shows(self, name: str) -> bool:
         """Ask the primary whether any session has the application_name ``name``."""
@@ -129,15 +142,39 @@ class Session:
 
     async def aclose(self) -> None:
         """Close the guard's SQL connection. The stand-ins that it has opened have connections of their own."""
-        await self._connection.close()
+        await self._end_presence()
+        await self._log_out()
+
+    async def _end_presence(self) -> None:
+        presence, self._presence = self._presence, None
+        if presence is not None:
+            await presence.close()
+
+    async def _log_out(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            await connection.close()
+
+    async def _log_in(self) -> _Connection:
+        """Open a read-only connection. Raises Unavailable unless it leads to the same server as the first one."""
+        try:
+            self._connection = await _connect(self._dsn, application_name=self._name)
+        except Unavailable:  # waiting commits may have taken all connections; WAL senders have a limit of their own
+            self._connection = await _connect(self._dsn, application_name=self._name, replication="database")
+        await _query(self._connection, _SETUP)
+        (identity,) = await _query(self._connection, _SERVER)
+        if self._identity and identity != self._identity:
+            raise Unavailable("the primary has restarted, or its address now leads to another server")
+        self._identity = identity
+        return self._connection
 
     async def _identify(self) -> None:
-        """Make the session read-only, and read the server's system identifier, timeline and origin.
+        """Log in, and read the server's system identifier, timeline and origin.
 
         Raises Unavailable for a server in recovery, and BadInput if the role cannot see which commits wait.
         """
-        await self._rows(_SETUP)
-        (row,) = await self._rows(_SERVER)
+        await self._log_in()
+        row = self._identity
         if row["timeline"] is None:
             raise Unavailable("the server is in recovery: it takes no writes")
         if not row["sees"]:
@@ -149,19 +186,12 @@ class Session:
                 self._server = replace(self._server, origin=(await identify_server(link)).origin)
 
     async def _rows(self, query: str) -> list[dict[str, Any]]:
-        """Run a query with a time limit, and return its rows.
-
-        The query has no parameters, so that psycopg uses the simple protocol, which a WAL sender requires.
-        """
-        try:
-            with deadline(self._connection.pgconn.socket, _TIMEOUT_S):
-                cursor = await self._connection.execute(query.encode())
-                return await cursor.fetchall() if cursor.description else []
-        except psycopg.Error as error:
-            text = error.diag.message_primary or str(error)
-            raise server_errors.of_command("asking the primary", error.sqlstate or "", text) from None
-        except TimeoutError:
-            raise Unavailable(f"the primary did not answer within {_TIMEOUT_S:g} s") from None
+        """Run a query and return its rows. The connection is opened if needed, and closed unless it may stay."""
+        connection = self._connection or await self._log_in()
+        rows = await _query(connection, query)
+        if not maintenance.may_stay(self._dsn, connection, in_the_way=any(row.get("in_the_way") for row in rows)):
+            await self._log_out()
+        return rows
 
 
 class StandInLink:
@@ -216,12 +246,28 @@ class StandInLink:
         self._link.send_status(written=position, flushed=position, applied=Lsn(STAND_IN))
 
 
+async def _query(connection: _Connection, query: str) -> list[dict[str, Any]]:
+    """Run a query with a time limit, and return its rows.
+
+    The query has no parameters, so that psycopg uses the simple protocol, which a WAL sender requires.
+    """
+    try:
+        with deadline(connection.pgconn.socket, _TIMEOUT_S):
+            cursor = await connection.execute(query.encode())
+            return await cursor.fetchall() if cursor.description else []
+    except psycopg.Error as error:
+        text = error.diag.message_primary or str(error)
+        raise server_errors.of_command("asking the primary", error.sqlstate or "", text) from None
+    except TimeoutError:
+        raise Unavailable(f"the primary did not answer within {_TIMEOUT_S:g} s") from None
+
+
 async def _connect(dsn: str, **more: str) -> _Connection:
     """Open an SQL connection within the time limit. ``more`` adds connection parameters. Raises ThreefoldError."""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             conninfo = await with_addresses(checked_conninfo(dsn, **more))
-            return await _Connection.connect(conninfo, autocommit=True, row_factory=dict_row, prepare_threshold=None)
+            return await maintenance.connect(conninfo, row_factory=dict_row, prepare_threshold=None)
     except psycopg.Error as error:
         raise server_errors.of_connection(error) from None
     except TimeoutError:

@@ -8,6 +8,7 @@ from math import inf
 
 from threefold.engine.health.applications import Application, presets
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.postgres.conninfo import database_name
 from threefold.postgres.sql import SqlLink, read_only_session
 
 
@@ -40,14 +41,14 @@ async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -
     """Find the known applications in all databases of a server, beginning with the database of ``dsn``.
 
     The databases that are not read after ``within_s`` count as unseen. Raises BadInput or Unavailable if the connection
-    to the database of ``dsn`` fails.
+    to the server fails.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + within_s
     async with read_only_session(dsn, timeout_s=timeout_s) as sql:
         rows = await sql.rows(
-            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate"
-            " ORDER BY datname <> current_database(), datname"
+            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY datname <> %s, datname",
+            database_name(dsn),
         )
     found, unseen = [], []
     for database in (row["datname"] for row in rows):

@@ -166,6 +166,8 @@ class _PrimaryView:
                 )
                 self._link = await self._stack.enter_async_context(opening)
             (row,) = await self._link.rows(_PRIMARY_STATE_SQL, self._primary.slot, self._choice)
+            if await self._link.gives_way():
+                await self._close()
         except ThreefoldError:
             await self._close()
             return _PrimaryState()

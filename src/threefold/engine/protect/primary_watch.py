@@ -33,7 +33,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.postgres import server_errors
+from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses
 from threefold.postgres.hosts import primary_dsn
@@ -66,7 +66,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
        (SELECT (pg_current_wal_lsn() - restart_lsn)::float8 FROM pg_replication_slots
          WHERE slot_name = %(slot)s AND NOT pg_is_in_recovery()) AS slot_bytes,
        (SELECT (pg_current_wal_lsn() - '0/0')::int8 WHERE NOT pg_is_in_recovery()) AS wal_end,
-       a.asked, a.guard, a.waiting_s,
+       a.asked, a.guard, a.waiting_s, {maintenance.IN_THE_WAY} AS in_the_way,
        (SELECT coalesce(json_agg(json_build_array(d.datname, r.rolname, c.setting)), '[]')
           FROM pg_db_role_setting o CROSS JOIN unnest(o.setconfig) AS c(setting)
           LEFT JOIN pg_database d ON d.oid = o.setdatabase LEFT JOIN pg_roles r ON r.oid = o.setrole
@@ -76,7 +76,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
                                                   (w.flush_lsn - '0/0')::int8, (w.replay_lsn - '0/0')::int8)), '[]')
           FROM pg_stat_replication w
           LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
-         WHERE w.state IS NOT NULL) AS senders
+         WHERE w.state IS NOT NULL AND NOT starts_with(w.application_name, %(guard)s)) AS senders
   FROM (SELECT coalesce(bool_or(application_name = ANY(%(waking)s)), false) AS asked,
                min(application_name) FILTER (WHERE starts_with(application_name, %(guard)s)) AS guard,
                extract(epoch FROM clock_timestamp() - min(query_start) FILTER (WHERE wait_event = 'SyncRep'))::float8
@@ -146,6 +146,7 @@ class PrimaryLink:
                 self._connection = await self._deadline(self._connect(within), within)
             rows = await self._deadline(self._rows(self._connection), until - self._clock.monotonic())
             row = rows[0]
+            stays = maintenance.may_stay(self._server, self._connection, in_the_way=row["in_the_way"])
             if self._source in _HIDING:
                 row["setting"] = await self._deadline(self._of_server(), until - self._clock.monotonic())
         except psycopg.OperationalError as error:
@@ -161,6 +162,8 @@ class PrimaryLink:
         except BaseException:
             self.close()
             raise
+        if not stays:
+            self._log_out()
         state = _state(row, self._primary, self._manager)
         # A second DRaaS server and a files agent wait for a beacon before they stream.
         asked = row["asked"] or any(
@@ -185,13 +188,18 @@ class PrimaryLink:
             _shut_down(connection)
             connection.pgconn.finish()
 
+    def _log_out(self) -> None:
+        """End the idle session in the regular way, which leaves no line in the server's log."""
+        if self._connection is not None:
+            self._connection.pgconn.finish()
+        self._connection = None
+        self._source = None
+
     async def _connect(self, within: float) -> psycopg.AsyncConnection[dict[str, Any]]:
         """Find the primary among the hosts of the DSN, and open an SQL connection to it."""
         self._server = await self._find(timeout_s=round(0.8 * within, 1))  # its error names each host
         conninfo = await with_addresses(checked_conninfo(self._server, application_name=self._name))
-        connection = await psycopg.AsyncConnection[dict[str, Any]].connect(
-            conninfo, autocommit=True, row_factory=dict_row, prepare_threshold=_PREPARE_AFTER
-        )
+        connection = await maintenance.connect(conninfo, row_factory=dict_row, prepare_threshold=_PREPARE_AFTER)
         return with_text(connection)
 
     async def _rows(self, connection: psycopg.AsyncConnection[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -19,6 +19,7 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.rule_grants import rules_database
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.storage.vault.server_record import (
     CONF,
@@ -115,7 +116,7 @@ def completed(record: ServerRecord, paths: Collection[str], wal_mtime: int | Non
     """
     if record.hba is None and record.location(HBA) not in paths:
         why = "the file has an error" if HBA in record.invalid else f"the role {record.role} may not read its rules"
-        fix = "" if HBA in record.invalid else f". In the database of [system] dsn: {grant_rules(record.role)}"
+        fix = "" if HBA in record.invalid else f". In the database postgres: {grant_rules(record.role)}"
         progress.note(
             f"pg_hba.conf is a link or outside the data folder, and {why}: they are not in this snapshot{fix}"
         )
@@ -159,8 +160,9 @@ async def _configuration(dsn: str) -> ServerRecord:
     Each attempt uses a new session, because that has the postmaster's time of the reload. Raises Unavailable if the
     server keeps reloading.
     """
+    database = await rules_database(dsn, _APPLICATION)
     for _ in range(_ATTEMPTS):
-        async with read_only_session(dsn, application_name=_APPLICATION) as sql:
+        async with read_only_session(dsn, dbname=database, application_name=_APPLICATION) as sql:
             (before,) = await sql.rows(_LOADED)
             record = await _read(dsn, sql, before)
             if await sql.rows(_LOADED) == [before]:

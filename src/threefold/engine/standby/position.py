@@ -16,6 +16,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.postgres import maintenance
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text
 
@@ -127,7 +128,7 @@ class StandbyQueries:
         try:
             if connection is None or connection.closed:
                 async with asyncio.timeout(_TIMEOUT_S):
-                    connection = await psycopg.AsyncConnection.connect(self.conninfo, autocommit=True)
+                    connection = await maintenance.connect(self.conninfo)
                 self._connection = with_text(connection)
             with deadline(connection.pgconn.socket, _TIMEOUT_S):
                 cursor = await connection.execute(query.encode())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -17,7 +17,7 @@ from psycopg.rows import scalar_row
 from threefold.engine.undo.role_login import AccessDenied, LoginRejected, PasswordRequired, RoleLogin
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.postgres_versions import require_known
-from threefold.postgres import server_errors
+from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
 
@@ -166,6 +166,18 @@ class LiveDatabase:
             raise Unavailable(f"a query failed: {error_text(error)}", hint="nothing was changed") from error
         finally:
             await session.close()
+
+    @asynccontextmanager
+    async def server_session(self) -> AsyncIterator[Session]:
+        """Connect like `session`, but to ``postgres`` if the default database was renamed or dropped."""
+        async with AsyncExitStack() as stack:
+            try:
+                session = await stack.enter_async_context(self.session())
+            except ThreefoldError as error:
+                if self.pinned or not re.search(r"database .* does not exist", error.message):
+                    raise
+                session = await stack.enter_async_context(self.session(maintenance.DATABASE))
+            yield session
 
     async def _connect(self, server: str, database: str | None) -> Session:
         """Connect to the chosen ``server``, with the supplied login, if any, in place of the role of the settings."""

@@ -173,7 +173,7 @@ def _try(given: dict[str, str], dialogue: Dialogue, *, typed: bool = False) -> s
 
 async def _role_facts(dsn: str, role: str) -> list[Row]:
     """Of the given login, and then of ``role`` if that is another one that exists."""
-    async with read_only_session(dsn, application_name="threefold init") as sql:
+    async with read_only_session(dsn, dbname="", application_name="threefold init") as sql:
         if sql.pooled:
             raise BadInput("--database names a connection pooler", hint="give the host and port of PostgreSQL itself")
         return await sql.rows(_ROLE_FACTS, role)

@@ -28,6 +28,10 @@ CONF: Final = "postgresql.conf"
 HBA: Final = "pg_hba.conf"
 IDENT: Final = "pg_ident.conf"
 _NOT_STORED: Final = frozenset({"wal_changed", "document", "replaces_files"})
+_RULE_RIGHTS: Final = (
+    "SELECT ON pg_hba_file_rules, pg_ident_file_mappings, pg_file_settings",
+    "EXECUTE ON FUNCTION pg_hba_file_rules(), pg_ident_file_mappings(), pg_show_all_file_settings()",
+)
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%S.%fZ"
 
 
@@ -245,12 +249,12 @@ class DocumentName:
 
 def grant_rules(role: str) -> str:
     """Return the SQL that allows ``role`` to read the rules of pg_hba.conf and pg_ident.conf, and custom settings."""
-    quoted = identifier(role)
-    return (
-        f"GRANT SELECT ON pg_hba_file_rules, pg_ident_file_mappings, pg_file_settings TO {quoted}; "
-        "GRANT EXECUTE ON FUNCTION pg_hba_file_rules(), pg_ident_file_mappings(), pg_show_all_file_settings() "
-        f"TO {quoted};"
-    )
+    return " ".join(f"GRANT {right} TO {identifier(role)};" for right in _RULE_RIGHTS)
+
+
+def revoke_rules(role: str) -> str:
+    """Return the SQL that takes `grant_rules` back."""
+    return " ".join(f"REVOKE {right} FROM {identifier(role)};" for right in _RULE_RIGHTS)
 
 
 def to_document(record: ServerRecord) -> bytes:

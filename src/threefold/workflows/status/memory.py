@@ -15,7 +15,7 @@ from threefold.operations.status.change_probe import ChangeProbe
 from threefold.operations.status.prompt_answers import SilentStores
 from threefold.operations.status.recent import RecentAnswers
 
-_MAX_IDLE_S: Final = 10.0
+_MAX_IDLE_S: Final = 4.0  # PostgreSQL waits 5 s for the sessions of a database that it is to copy, rename or drop
 
 
 class KeptLinks:

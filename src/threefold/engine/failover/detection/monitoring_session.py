@@ -22,11 +22,13 @@ from dataclasses import dataclass
 from typing import Any, Final, LiteralString
 
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from threefold.engine.failover.detection.monitor_report import ServerCondition
 from threefold.engine.failover.detection.postgres_probe import FULL, STARTING, PostgresProbe
 from threefold.kernel.deadline import shut_down
 from threefold.kernel.words import first_line
+from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.text_loader import with_text
 
@@ -44,8 +46,9 @@ _KEEPALIVES: Final = {
 _WAIT_OF: Final = "SELECT wait_event_type, wait_event FROM pg_stat_activity WHERE pid = %s"
 _IDENTITY: Final = "SELECT system_identifier FROM pg_control_system()"
 _STATE: Final = (
-    "SELECT r, CASE WHEN r THEN (SELECT timeline_id FROM pg_control_checkpoint())"
-    " ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END"
+    "SELECT r, CASE WHEN r THEN (SELECT timeline_id FROM pg_control_checkpoint())"  # noqa: S608 - only constants
+    " ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END,"
+    f" {maintenance.IN_THE_WAY}"
     " FROM (SELECT pg_is_in_recovery() AS r) AS s"
 )
 # An empty logical message: a record and a commit in the WAL, without a change to any table (invariant 10).
@@ -72,10 +75,12 @@ class SessionFailed(Exception):
 class MonitoringSession:
     """One persistent connection over which a monitor queries a PostgreSQL server or makes test commits."""
 
-    def __init__(self, connection: psycopg.AsyncConnection[Any], system_identifier: int | None) -> None:
-        """Wrap an open connection. ``system_identifier`` is that of its server, or None if it is unknown."""
+    def __init__(self, connection: psycopg.AsyncConnection[Any], dsn: str, system_identifier: int | None) -> None:
+        """Wrap an open connection to ``dsn``. ``system_identifier`` is that of its server, or None if unknown."""
         self._connection = connection
+        self._dsn = dsn
         self.system_identifier = system_identifier
+        self.gives_way = False  # the last `state` has found that the session should leave its database
 
     @classmethod
     async def open(cls, dsn: str, probe: PostgresProbe) -> MonitoringSession:
@@ -85,10 +90,12 @@ class MonitoringSession:
         """
         conninfo = checked_conninfo(dsn, application_name=APPLICATION_NAME, connect_timeout="60", **_KEEPALIVES)
         try:
-            connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None)
+            connection = await maintenance.connect(conninfo, prepare_threshold=None)
+        except maintenance.DatabaseLocked as error:  # the server works, so this must not cause a fail-over
+            raise SessionFailed(ServerCondition.SHUT_TO_US, str(error)) from None
         except (psycopg.Error, OSError) as error:
             raise await _no_session(error, probe) from None
-        session = cls(with_text(connection), None)
+        session = cls(with_text(connection), dsn, None)
         try:
             rows = await session._rows(_IDENTITY)
         except psycopg.Error:
@@ -107,6 +114,7 @@ class MonitoringSession:
             rows = await self._rows(_STATE)
         except (psycopg.Error, OSError) as error:
             raise SessionFailed(ServerCondition.UNKNOWN, first_line(error)) from None
+        self.gives_way = maintenance.gives_way(self._dsn, self._connection, in_the_way=rows[0][2])
         return ServerState(bool(rows[0][0]), int(rows[0][1]))
 
     async def write(self) -> None:
@@ -150,8 +158,9 @@ class MonitoringSession:
             shut_down(self._connection.pgconn.socket)
 
     async def close(self) -> None:
-        """Cut and close the connection without notifying the server, and ignore any error in doing so."""
-        self.cut()
+        """Close the connection, and ignore any error in doing so. A query in progress is cut."""
+        if self._connection.info.transaction_status is not TransactionStatus.IDLE:
+            self.cut()
         with suppress(psycopg.Error, OSError):
             await self._connection.close()
 

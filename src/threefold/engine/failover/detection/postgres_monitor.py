@@ -22,6 +22,7 @@ import asyncio
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
+from math import ceil
 from pathlib import Path
 from typing import Any, Final
 
@@ -97,6 +98,7 @@ class PostgresMonitor:
         self._state: ServerState | None = None
         self._system_identifier: int | None = None
         self._answers = 0
+        self._moves = 0  # how often the session of the queries has left its database
         self._sql_ms: float | None = None
         self._writing_since: float | None = None
         self._waits = WriteWait.NOTHING
@@ -248,6 +250,9 @@ class PostgresMonitor:
 
         if await self._within(query, _CONNECTION_TIMEOUT_S, started, end=leave):
             self._answered(session, query.result(), started, began)
+            if session.gives_way:
+                self._moves += 1
+                await self._close_session()
         elif self._session is session:
             await self._close_session()
 
@@ -348,6 +353,7 @@ class PostgresMonitor:
 
     async def _commits(self) -> None:
         """Commit repeatedly over one connection while commits are allowed. Raises SessionFailed."""
+        moves = self._moves
         opening = asyncio.create_task(MonitoringSession.open(self._dsn, self._server))
         if not await self._within(opening, _CONNECTION_TIMEOUT_S, self._at(), end=opening.cancel):
             return
@@ -355,10 +361,24 @@ class PostgresMonitor:
         try:
             while self._writable():
                 await self._commit(session)
-                await self._clock.sleep(self._write_period)
+                if not await self._stays_during_pause(moves):
+                    return
         finally:
             self._writing_since, self._waits = None, WriteWait.NOTHING
             await session.close()
+
+    async def _stays_during_pause(self, moves: int) -> bool:
+        """Wait until the next test commit is due, or return False as soon as its session has to leave its database.
+
+        It leaves together with the session of the queries, which asks the server about that. ``moves`` is how
+        often that one had left when this one was opened.
+        """
+        steps = ceil(self._write_period)
+        for _ in range(steps):
+            await self._clock.sleep(self._write_period / steps)
+            if self._moves != moves:
+                return False
+        return True
 
     async def _commit(self, session: MonitoringSession) -> None:
         """Make one test commit and record its result. While it hangs, find out what it waits for.

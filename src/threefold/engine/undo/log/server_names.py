@@ -55,7 +55,7 @@ class ServerNames:
 
     async def read_catalogs(self, live: LiveDatabase, only: Collection[int] | None = None) -> None:
         """Read the catalogs of all databases, or of those with these OIDs. Raises BadInput, Unavailable."""
-        async with live.session() as session:
+        async with live.server_session() as session:
             self._next_xid = int(await session.value("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))
             for oid, name, is_current, is_template in await session.rows(_DATABASES):
                 self.of(oid).database = name

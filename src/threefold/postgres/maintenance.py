@@ -1,0 +1,175 @@
+"""Opens sessions for questions about the whole server, and keeps them out of the application's way.
+
+PostgreSQL copies, renames or drops a database only if no other session is in it. It locks the database, waits five
+seconds for the sessions to leave, and then fails (CountOtherDBBackends in procarray.c). The owner may not end the
+sessions of another role. So there are three rules:
+
+1. A session uses the maintenance database ``postgres``. If that refuses the login, it uses ``template1``, and only then
+   the database of the connection string.
+2. Outside ``postgres``, a session ends after its question (`may_stay`).
+3. A session that stays includes `IN_THE_WAY` in its regular query, and leaves when that is true (`gives_way`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Coroutine
+from math import inf
+from typing import Any, Final
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.kernel.clock import SystemClock
+
+DATABASE: Final = "postgres"
+TEMPLATE: Final = "template1"
+# The databases that a statement is copying, renaming, moving or dropping.
+LOCKED_DATABASES: Final = """
+SELECT datname FROM pg_catalog.pg_locks JOIN pg_catalog.pg_database locked ON locked.oid = objid
+WHERE classid = locked.tableoid AND mode IN ('ShareLock', 'AccessExclusiveLock')
+"""
+# Reading pg_locks briefly stops all locking in the server, so it is read only while such a statement runs.
+IN_THE_WAY: Final = f"""
+CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
+                   WHERE state = 'active' AND query ~* '(create|alter|drop)[[:space:]]+database')
+     THEN pg_catalog.current_database() IN ({LOCKED_DATABASES}) ELSE false END
+"""
+
+_AVOID_S: Final = 300.0  # each refused login is a line in the server's log
+_LOCKED_AFTER_S: Final = 3.0
+_MAX_LOCKED_S: Final = 86400
+# In every language, two spaces follow the severity of a server's message. A password file can depend on the database.
+_REFUSAL: Final = re.compile(r"\w ?: {2}|fe_sendauth")
+_OF_WHOLE_SERVER: Final = re.compile(r"the database system is|connection slots|too many clients|max_wal_senders")
+
+_Connection = psycopg.AsyncConnection[Any]
+_Opener = Callable[[str], Coroutine[Any, Any, _Connection]]
+_Place = tuple[str, ...]  # the host, port, role and database of a login
+
+_clock: Final = SystemClock()
+_avoided_until: Final[dict[_Place, float]] = {}
+_waiting_logins: Final[dict[tuple[asyncio.AbstractEventLoop, _Place], asyncio.Task[_Connection]]] = {}
+
+
+class DatabaseLocked(psycopg.OperationalError):
+    """The server answers, but a login waits, as it does while its database is being copied."""
+
+
+async def connect(conninfo: str, **options: Any) -> _Connection:
+    """Open a session in autocommit mode in the first database that admits it. ``options`` are psycopg's.
+
+    Raises psycopg.Error. If all databases refuse, that is the error of the one that ``conninfo`` names.
+    """
+
+    async def open_session(address: str) -> _Connection:
+        return await psycopg.AsyncConnection.connect(address, autocommit=True, **options)
+
+    named = str(conninfo_to_dict(conninfo).get("dbname", ""))
+    errors: dict[str, psycopg.Error] = {}
+    for database in _in_order(conninfo):
+        try:
+            connection = await _log_in(conninfo, database, open_session)
+        except psycopg.Error as error:
+            is_wrong_password = database == named and "password authentication failed" in str(error)
+            if is_wrong_password or not may_depend_on_database(error):
+                raise
+            errors[database] = error
+        else:
+            for refusing in errors:
+                _avoid(conninfo, refusing)
+            return connection
+    if all(isinstance(error, DatabaseLocked) for error in errors.values()):
+        raise psycopg.errors.ConnectionTimeout("connection timeout expired")
+    raise errors[named]
+
+
+def may_depend_on_database(error: psycopg.Error) -> bool:
+    """Decide whether a login that has failed with ``error`` might succeed in another database of the server."""
+    if isinstance(error, DatabaseLocked):
+        return True
+    return bool(_REFUSAL.search(str(error))) and not _OF_WHOLE_SERVER.search(str(error))
+
+
+def may_stay(conninfo: str, connection: _Connection, *, in_the_way: bool) -> bool:
+    """Decide whether a session may stay open until its next question. The arguments are those of `gives_way`."""
+    return not gives_way(conninfo, connection, in_the_way=in_the_way) and _database_of(connection) == DATABASE
+
+
+def gives_way(conninfo: str, connection: _Connection, *, in_the_way: bool) -> bool:
+    """Decide whether a session has to end although its presence is useful, as a sign that its process runs.
+
+    ``conninfo`` has opened it, and ``in_the_way`` is its answer to `IN_THE_WAY`. It also ends when it is time to try a
+    better database again.
+    """
+    database = _database_of(connection)
+    if in_the_way:
+        _avoid(conninfo, database)
+        return True
+    return database != DATABASE and _in_order(conninfo)[0] not in {database, ""}
+
+
+def _database_of(connection: _Connection) -> str:
+    return connection.pgconn.db.decode(errors="replace")
+
+
+def _in_order(conninfo: str) -> list[str]:
+    """List the databases to try, with those last that were not usable lately. "" stands for libpq's default."""
+    databases = dict.fromkeys((DATABASE, TEMPLATE, str(conninfo_to_dict(conninfo).get("dbname", ""))))
+    return sorted(databases, key=lambda database: _is_avoided(conninfo, database))
+
+
+def _place(conninfo: str, database: str) -> _Place:
+    given = conninfo_to_dict(conninfo)
+    host = str(given.get("host") or given.get("hostaddr") or given.get("service"))
+    # A resolved name is repeated for each of its addresses (dns.py).
+    return host.partition(",")[0], str(given.get("port", "")).partition(",")[0], str(given.get("user")), database
+
+
+def _avoid(conninfo: str, database: str) -> None:
+    _avoided_until[_place(conninfo, database)] = _clock.monotonic() + _AVOID_S
+
+
+def _is_avoided(conninfo: str, database: str) -> bool:
+    return bool(_avoided_until) and _clock.monotonic() < _avoided_until.get(_place(conninfo, database), -inf)
+
+
+async def _log_in(conninfo: str, database: str, open_session: _Opener) -> _Connection:
+    """Log in to one database. Raises DatabaseLocked if that takes long, and the database is one that may be locked."""
+    address = make_conninfo(conninfo, dbname=database or None)
+    if database == DATABASE and not _is_avoided(conninfo, database):
+        return await open_session(address)
+    try:
+        async with asyncio.timeout(_LOCKED_AFTER_S):
+            connection = await _log_in_once(address, database, open_session)
+    except TimeoutError:
+        raise DatabaseLocked(f'database "{database}" is locked, for example because it is being copied') from None
+    _avoided_until.pop(_place(conninfo, database), None)
+    return connection
+
+
+async def _log_in_once(address: str, database: str, open_session: _Opener) -> _Connection:
+    """Log in, but only after an earlier login that still waits for this database has ended.
+
+    The server's process waits for the lock even if its client has left. So repeated attempts during a long copy would
+    use up max_connections. Instead, a cancelled login goes on in the background, and is closed when it succeeds.
+    """
+    key = asyncio.get_running_loop(), _place(address, database)
+
+    def discard(ended: asyncio.Task[_Connection]) -> None:
+        _waiting_logins.pop(key, None)
+        if not ended.cancelled() and ended.exception() is None:
+            ended.result().pgconn.finish()
+
+    if key in _waiting_logins:
+        await asyncio.wait({_waiting_logins[key]})
+    login = asyncio.create_task(open_session(make_conninfo(address, connect_timeout=_MAX_LOCKED_S)))
+    try:
+        await asyncio.wait({login})
+    except asyncio.CancelledError:
+        _avoid(address, database)
+        _waiting_logins[key] = login
+        login.add_done_callback(discard)
+        raise
+    return login.result()
