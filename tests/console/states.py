@@ -7,7 +7,11 @@ from typing import Any
 
 from tests.support.failover.samples import agent_status
 from tests.support.statuses import status_of
-from threefold.engine.health.commit_wait import GOES_ON, CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import (
+    GOES_ON,
+    Effect,
+    commit_finding,
+)
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.operations.status.system_status import ProtectionStatus
@@ -31,5 +35,5 @@ def with_standby(status: ProtectionStatus, age_s: float = 1, **report: Any) -> P
 PROTECTED = judged()
 STORE_DOWN = judged(silent=("S3",))
 NOBODY_SAVES = judged(silent=("S2", "S3"))
-GOING_ON = judged(silent=("S2", "S3"), commits=Commits((CommitWaitProblem(Effect.UNCONFIRMED, GOES_ON),)))
+GOING_ON = judged(silent=("S2", "S3"), commits=Commits((commit_finding(Effect.UNCONFIRMED, GOES_ON),)))
 SITE_LOST = judged(commits=NO_ANSWER, seen=LeaderSeen("streaming", "", 60.0), silent=("S1",))

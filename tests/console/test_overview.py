@@ -18,7 +18,7 @@ from threefold.console.pages.overview_charts import charts_of
 from threefold.console.pages.overview_flow import picture_of
 from threefold.console.systems import CURRENT_S
 from threefold.console.visit import TEMPLATES
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import Effect, commit_finding
 from threefold.engine.health.files_condition import WantedSet, assess_files
 from threefold.engine.health.history import STEP_S, History
 from threefold.engine.health.protection import Commits, LeaderSeen
@@ -28,7 +28,7 @@ from threefold.operations.status.watcher import Watcher
 from threefold.workflows.status.setup_list import SetupItem
 
 MARKUP = '<img src=x onerror="alert(1)">'
-NOT_WAITING = Commits((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores", "threefold check"),))
+NOT_WAITING = Commits((commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores", "threefold check"),))
 NO_AGENT = assess_files([WantedSet("media", "/media", "threefold_files", True)], {}, Commits((), agents=()), NOW)
 
 

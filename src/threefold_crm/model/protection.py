@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 
+from threefold.kernel.finding import Finding
 from threefold.ui.printing.protection_words import (
     EXPLANATIONS,
     WORDS,
     Drills,
     Fault,
     Level,
-    MeasuredFinding,
     measured_findings,
 )
 
@@ -73,7 +73,7 @@ class ProtectionState:
         return (*faults, *changes, *drills)
 
     @property
-    def findings(self) -> list[MeasuredFinding]:
+    def findings(self) -> list[Finding]:
         """List the plan's findings about the protection and the last drill. They are never stored with the plan."""
         return measured_findings(self.level, self.faults, self.drills)
 

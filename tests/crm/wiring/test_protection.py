@@ -12,11 +12,12 @@ import pytest
 from tests.support.waiting import delay
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import Effect, commit_finding
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.finding import Finding
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.status.system_status import ProtectionStatus, Sites
@@ -28,7 +29,7 @@ from threefold_crm.wiring.protection import CrmProtection
 
 _SYSTEM = 7
 _CLOCK = SystemClock()
-_NOT_WAITING = CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores")
+_NOT_WAITING = commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores")
 
 
 class _StoppedClock(SystemClock):
@@ -36,7 +37,7 @@ class _StoppedClock(SystemClock):
         return 0.0
 
 
-def _status(state: str = "streaming", stores: int = 3, *problems: CommitWaitProblem) -> ProtectionStatus:
+def _status(state: str = "streaming", stores: int = 3, *problems: Finding) -> ProtectionStatus:
     leader = LeaderStatus(1, "", "", "", 1, 1, "", state, "", _SYSTEM, 1, Lsn(0), Lsn(0), "sync", 0.0)
     lines = tuple(StoreSeen(f"S{n}", "voting", n < stores, 0.0 if n < stores else 60.0) for n in range(3))
     commits, seen, sites = Commits(problems), LeaderSeen(state, "", 0.0), Sites(None, Switches(), {}, {}, "")

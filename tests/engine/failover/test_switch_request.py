@@ -14,7 +14,11 @@ from threefold.engine.failover.switching.expected_time import Expected, expected
 from threefold.engine.failover.switching.steps import Active, Step, StepKind, Switch, Switches
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
 from threefold.engine.failover.switching.switch_words import warnings_before
-from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    Effect,
+    commit_finding,
+)
 from threefold.kernel.errors import Refused
 
 NOW = datetime(2026, 11, 30, tzinfo=UTC)
@@ -73,7 +77,7 @@ def test_the_loss_includes_commits_that_were_confirmed_without_the_stores() -> N
     def lost(**changes: Any) -> str:
         return describe(replace(TO_CLOUD, leader=leader_status(**changes)), NOW, forced=False)["lost"]
 
-    early = CommitReport((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores"),))
+    early = CommitReport((commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores"),))
     assert lost() == "nothing that was confirmed"
     assert lost(commits=early) == "confirmed changes that the stores lack, because commits do not wait for the stores"
     assert lost(spool_bytes=2000).startswith("up to 2.0 kB of confirmed changes")

@@ -6,7 +6,11 @@ import json
 from dataclasses import replace
 
 from threefold.engine.health.beacon import LEADER, LeaderStatus, StoreLine, decode, encode
-from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    Effect,
+    commit_finding,
+)
 from threefold.engine.health.history import History
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 from threefold.kernel.lsn import Lsn
@@ -42,7 +46,7 @@ def test_a_beacon_without_new_data_has_the_fields_of_the_first_version() -> None
 
 
 def test_newer_fields_are_encoded_and_decoded() -> None:
-    report = CommitReport((CommitWaitProblem(Effect.UNCONFIRMED, "why", "do this"),), 0.5, 12.0, -3.0, "")
+    report = CommitReport((commit_finding(Effect.UNCONFIRMED, "why", "do this"),), 0.5, 12.0, -3.0, "")
     status = LeaderStatus(
         1, "w", "h", "m", 7, 1, "2026-12-21T12:00:00.000+00:00", "streaming", "", 7, 1, Lsn(1), Lsn(2), "sync", 0.0,
         stores=(StoreLine("S1", "voting", 0, 0, 0.0, 0.0, ""),), puts_per_store={"S1": 4}, commits=report,

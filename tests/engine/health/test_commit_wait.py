@@ -9,7 +9,13 @@ from typing import Any
 import pytest
 
 from threefold.engine.health.agent_links import AgentLags, WalSender
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect, PrimaryState, problems
+from threefold.engine.health.commit_wait import (
+    Effect,
+    PrimaryState,
+    commit_finding,
+    effect_of,
+    problems,
+)
 from threefold.engine.health.primary_facts import Override
 from threefold.engine.protect.primary_watch import CommitLog
 
@@ -24,7 +30,7 @@ WAITS = PrimaryState(
 
 
 def _effects(state: PrimaryState, *, sync: bool = True) -> set[Effect]:
-    return {each.effect for each in problems(state, sync=sync, expected=7)}
+    return {effect_of(each) for each in problems(state, sync=sync, expected=7)}
 
 
 def test_a_primary_that_waits_for_the_draas_server_has_no_problem() -> None:
@@ -52,7 +58,7 @@ def test_commits_wait_only_if_the_standby_names_require_the_draas_server(names: 
 def test_the_hint_starts_the_draas_server_before_it_changes_the_primary() -> None:
     for senders, first in (((OURS,), "on the primary: ALTER SYSTEM"), ((), "threefold protect; once it streams")):
         (found,) = problems(replace(WAITS, standby_names="", senders=senders), sync=True)
-        assert found.hint.startswith(first)
+        assert found.remedy.startswith(first)
 
 
 def test_a_required_but_missing_second_standby_blocks_commits() -> None:
@@ -99,7 +105,7 @@ def test_an_override_is_reported_with_its_reset(database: str | None, role: str 
     state = replace(WAITS, overrides=(Override(database, role, "synchronous_commit", "off"),))
     (found,) = problems(state, sync=True)
     assert whose in found.text
-    assert reset in found.hint
+    assert reset in found.remedy
 
 
 @pytest.mark.parametrize(
@@ -155,7 +161,7 @@ def test_with_a_files_agent_the_problem_names_what_commits_wait_for(
     change: dict[str, Any], expected: list[str]
 ) -> None:
     found = problems(replace(WITH_FILES, **change), sync=True)
-    texts = [f"{each.effect}: {each.text.removeprefix('commits wait: ')} {each.hint}" for each in found]
+    texts = [f"{effect_of(each)}: {each.text.removeprefix('commits wait: ')} {each.remedy}" for each in found]
     assert all(re.match(pattern, text) for pattern, text in zip(expected, texts, strict=True)), texts
 
 
@@ -182,8 +188,8 @@ def test_each_change_is_logged_once() -> None:
     def report(event: str, *, level: str = "info", **_: Any) -> None:
         logged.append((level, event))
 
-    ends = CommitWaitProblem(Effect.UNCONFIRMED, "synchronous_standby_names is empty", "set it")
-    blocked = CommitWaitProblem(Effect.BLOCKED, "no DRaaS server is connected")  # commits still wait
+    ends = commit_finding(Effect.UNCONFIRMED, "synchronous_standby_names is empty", "set it")
+    blocked = commit_finding(Effect.BLOCKED, "no DRaaS server is connected")  # commits still wait
     for found in ((ends,), (ends,), (), (blocked,), (ends,), (ends,), ()):
         log.observe(found, report)
     assert logged == [

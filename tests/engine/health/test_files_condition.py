@@ -16,7 +16,7 @@ from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.agent_links import AgentLink
 from threefold.engine.health.applications import Application, lacking_files, may_lack_files, presets
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import Effect, commit_finding
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, SetStatus
 from threefold.engine.health.files_condition import WantedSet, assess_files, with_files
 from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, Protection
@@ -80,7 +80,7 @@ def _text(lines: list[Any]) -> str:
         ({"commits": _linked(awaited=False)}, "degraded", 0.2, "= 'FIRST 2 (threefold, threefold_files)'"),
         ({"commits": _linked(awaited=False, lag_s=7.0)}, "degraded", 7, "commits do not wait for them"),
         ({"commits": _linked(awaited=False), "store_seconds": 0}, "degraded", None, "commits do not wait for them"),
-        ({"commits": replace(COMMITS, problems=(CommitWaitProblem(Effect.BOUNDED, ""),))}, "degraded", 0.2, "not wait"),
+        ({"commits": replace(COMMITS, problems=(commit_finding(Effect.BOUNDED, ""),))}, "degraded", 0.2, "not wait"),
         ({"wanted": replace(WANTED, waits=False)}, "degraded", 0.2, "commits do not wait for them"),  # a managed source
         ({"waits": False, "scan_seconds": 12}, "degraded", 12.2, "they are scanned"),
         (_problem("root-missing"), "degraded", None, "root-missing"),

@@ -78,7 +78,7 @@ def test_with_cloudnativepg_commits_also_wait_for_replicas(
 def test_no_hint_of_the_status_has_alter_system(manager: Manager, names: str) -> None:
     senders = (WalSender("threefold", "streaming", "sync", ours=True),)
     state = PrimaryState(False, names, "off", senders=senders, agents=("threefold_files",), manager=manager)
-    hints = [each.hint for each in problems(state, sync=True)]
+    hints = [each.remedy for each in problems(state, sync=True)]
     assert len(hints) == 2
     assert all(("patronictl edit-config one" in each or "Cluster db: spec:" in each) for each in hints), hints
     assert "ALTER SYSTEM" not in "".join(hints)

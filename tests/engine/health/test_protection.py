@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import Effect, commit_finding
 from threefold.engine.health.protection import Commits, LeaderSeen, Protection, StoreSeen, assess
 
 HEALTHY = tuple(StoreSeen(name, "voting", True, 1.0) for name in ("S1", "S2", "S3"))
@@ -34,7 +34,7 @@ def test_full_protection_needs_every_part_healthy() -> None:
     ],
 )
 def test_a_problem_of_the_primary_determines_the_state(effect: Effect, protection: Protection) -> None:
-    found = assess(Commits((CommitWaitProblem(effect, "why", "do this"),), since_s=4.0), LEADER, HEALTHY)
+    found = assess(Commits((commit_finding(effect, "why", "do this"),), since_s=4.0), LEADER, HEALTHY)
     assert (found.protection, found.protected) == (protection, False)
     assert (found.reasons[0].text, found.reasons[0].remedy, found.reasons[0].since_s) == ("why", "do this", 4.0)
 
@@ -68,7 +68,7 @@ def test_without_a_streaming_leader_the_database_is_not_protected(
 
 
 def test_a_short_pause_between_epochs_is_only_degraded() -> None:
-    blocked = Commits((CommitWaitProblem(Effect.BLOCKED, "no DRaaS server is connected"),))
+    blocked = Commits((commit_finding(Effect.BLOCKED, "no DRaaS server is connected"),))
     for age, protection in ((1.0, Protection.DEGRADED), (6.0, Protection.UNPROTECTED)):
         found = assess(blocked, LeaderSeen("between-epochs", "", age), HEALTHY)
         assert (found.protection, found.protected) == (protection, False)
@@ -89,7 +89,7 @@ def test_one_missing_store_is_degraded_and_two_are_unprotected(change: dict[str,
 
 
 def test_a_fence_is_the_only_reason_for_the_absent_draas_server() -> None:
-    absent = CommitWaitProblem(Effect.BLOCKED, "commits wait: no DRaaS server is connected", "threefold protect")
+    absent = commit_finding(Effect.BLOCKED, "commits wait: no DRaaS server is connected", "threefold protect")
     leader = LeaderSeen("waiting-for-primary", "commits wait: the primary is fenced; use --take-over", 1.0)
     (reason,) = assess(Commits((absent,)), leader, HEALTHY).reasons
     assert (reason.text, reason.remedy) == ("commits wait: the primary is fenced", "use --take-over")
@@ -104,8 +104,8 @@ def test_the_state_is_unknown_if_the_leader_has_no_connection_to_a_silent_primar
     ("commits", "wait"),
     [
         (WAITS, True),
-        (Commits((CommitWaitProblem(Effect.BLOCKED, "no DRaaS server is connected"),)), True),
-        (Commits((CommitWaitProblem(Effect.UNCONFIRMED, "synchronous_standby_names is empty"),)), False),
+        (Commits((commit_finding(Effect.BLOCKED, "no DRaaS server is connected"),)), True),
+        (Commits((commit_finding(Effect.UNCONFIRMED, "synchronous_standby_names is empty"),)), False),
         (Commits(None, "connection refused"), False),
     ],
 )
@@ -139,7 +139,7 @@ def test_without_a_snapshot_the_protection_is_degraded() -> None:
 
 
 def test_every_combination_is_protected_only_if_each_part_was_measured() -> None:
-    primaries = [WAITS, Commits(None, "silent"), *(Commits((CommitWaitProblem(effect, "why"),)) for effect in Effect)]
+    primaries = [WAITS, Commits(None, "silent"), *(Commits((commit_finding(effect, "why"),)) for effect in Effect)]
     leaders = [None, *(LeaderSeen(state, "", age) for state in ("streaming", "stopped") for age in (0.0, 99.0, None))]
     kinds = [HEALTHY[0], *(replace(HEALTHY[0], **change) for change in ({"answers": False}, {"wrote_s": None}))]
     for commits, leader, stores in product(primaries, leaders, product(kinds, repeat=3)):

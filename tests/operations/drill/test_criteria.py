@@ -10,7 +10,11 @@ import pytest
 from tests.support.sites.drill_plan import PLAN
 from threefold.assembly.settings.drill import Drill, DrillPlan
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    Effect,
+    commit_finding,
+)
 from threefold.kernel.lsn import Lsn
 from threefold.operations.drill.application import cause_in
 from threefold.operations.drill.criteria import Terms, concluded, missed
@@ -69,7 +73,7 @@ def test_an_unknown_loss_is_a_deviation_and_a_loss_beyond_the_objective_fails(rp
         {"at": (NOW - timedelta(hours=1)).isoformat()},
         {"durability": "async"},
         {"commits": None},
-        {"commits": CommitReport((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait"),), 0.0)},
+        {"commits": CommitReport((commit_finding(Effect.UNCONFIRMED, "commits do not wait"),), 0.0)},
     ],
 )
 def test_the_log_has_every_confirmed_commit_only_while_commits_wait_for_the_stores(change):

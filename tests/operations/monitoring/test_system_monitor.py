@@ -12,7 +12,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import outlast
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.health.beacon import LEADER
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import Effect, commit_finding
 from threefold.kernel.clock import SystemClock
 from threefold.operations.monitoring import slow_facts
 from threefold.operations.monitoring.site_faults import Archiver, SiteFaults
@@ -23,7 +23,7 @@ from threefold.storage.stores.health import HealthBook
 
 __all__ = ["world"]  # a fixture
 
-NOT_WAITING = replace(WAITING, problems=(CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait"),))
+NOT_WAITING = replace(WAITING, problems=(commit_finding(Effect.UNCONFIRMED, "commits do not wait"),))
 ONE_FAULT = ["protection began", "protection ended"]
 
 

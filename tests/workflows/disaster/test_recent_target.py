@@ -13,7 +13,11 @@ import pytest
 from tests.support.failover.samples import leader_status
 from tests.support.storage.memory import MemoryStore
 from threefold.engine.health.beacon import PERIOD_S, LeaderStatus, write_leader
-from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    Effect,
+    commit_finding,
+)
 from threefold.engine.recover.plan.targets import Time
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.kernel.clock import SystemClock
@@ -24,7 +28,7 @@ from threefold.workflows.disaster.recovery import protected_server
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
-_DO_NOT_WAIT = CommitReport((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores"),))
+_DO_NOT_WAIT = CommitReport((commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores"),))
 
 
 async def _write(parts: Any, status: LeaderStatus, after_s: float = 0) -> None:

@@ -10,7 +10,7 @@ from threefold.assembly.bootstrap.upgrade import situation_of
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.upgrade import view as upgrade_view
 from threefold.cli.upgrade.options import AcceptOptions, BeginOptions, CheckOptions, FinishOptions, ForgetOptions
-from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.operations.upgrade import rules
@@ -66,8 +66,8 @@ async def accept(given: AcceptOptions) -> None:
         notice = rules.accept(seen, _now(parts), back=given.back, force=given.force)
         await _write(given, parts, notice)
         for problem in primary.problems:
-            if problem.effect is Effect.UNCONFIRMED:
-                output.warn(f"{problem.text}; hint: {problem.hint}")
+            if effect_of(problem) is Effect.UNCONFIRMED:
+                output.warn(f"{problem.text}; hint: {problem.remedy}")
         part = seen.stored.part + 1 if notice.ends(seen.stored.part) else seen.stored.part
         with output.progress() as progress:
             if waits:

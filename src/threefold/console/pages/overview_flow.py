@@ -9,7 +9,7 @@ from typing import Final
 from threefold.console.next_action import receives_changes
 from threefold.console.words import store_words
 from threefold.engine.failover.agent_beacon import SILENCE_S
-from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.health.protection import GRAVEST, Protection, state_of
 from threefold.kernel.words import duration, plural, size
 from threefold.operations.status import site_words
@@ -122,7 +122,7 @@ def _into(store: Node, *, sends: bool) -> Flow:
 
 def _primary(status: ProtectionStatus, title: str, inflow: Flow) -> Node:
     problems = status.commits.problems if status.commits else None
-    effects = {each.effect for each in problems or ()}
+    effects = {effect_of(each) for each in problems or ()}
     healthy = (Tone.UNKNOWN, "no answer") if problems is None else (Tone.GOOD, "answers")
     tone, state = next((words for effect, words in _OF_EFFECT.items() if effect in effects), healthy)
     if status.assessment.nobody_can_save:

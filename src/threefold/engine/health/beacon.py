@@ -20,7 +20,11 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from threefold.engine.health.agent_links import AgentLink
-from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    problem_from_record,
+    problem_record,
+)
 from threefold.engine.health.history import History
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring, outdated_key_file
@@ -97,9 +101,17 @@ class LeaderStatus:
     paused_s: float = 0.0  # the part of ``accepted_s`` in which the leader was idle, and tried no write
 
 
+def leader_record(status: LeaderStatus) -> dict[str, Any]:
+    """Return the fields of a leader's status, as its beacon and `threefold status --json` name them."""
+    record = asdict(status)
+    if status.commits is not None:
+        record["commits"]["problems"] = [problem_record(each) for each in status.commits.problems]
+    return record
+
+
 def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
     """Encrypt a leader's status as its beacon, in a layout that the first version of Threefold can read too."""
-    record = asdict(status) | {"settled": str(status.settled), "received": str(status.received)}
+    record = leader_record(status) | {"settled": str(status.settled), "received": str(status.received)}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
     later |= {name: value for name in _IDLE_FIELDS if (value := record.pop(name))}
     if status.history is None:
@@ -121,7 +133,7 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
     record["stores"] = tuple(StoreLine(**known_fields(StoreLine, line)) for line in record["stores"])
     record |= {name: Lsn.parse(record[name]) for name in ("settled", "received")}
     if (commits := record.get("commits")) is not None:
-        problems = tuple(CommitWaitProblem.from_record(each) for each in commits["problems"])
+        problems = tuple(problem_from_record(each) for each in commits["problems"])
         links = commits.get("agents")
         agents = None if links is None else tuple(AgentLink(**known_fields(AgentLink, each)) for each in links)
         record["commits"] = CommitReport(

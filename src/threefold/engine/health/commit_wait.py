@@ -7,7 +7,7 @@ see a `SET synchronous_commit` within another session; this is a documented limi
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
@@ -25,6 +25,7 @@ from threefold.engine.health.commit_rules import (
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.manager_advice import NAMES, hint, standby_names
 from threefold.engine.health.primary_facts import Override
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.sql_text import identifier
 
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
@@ -43,25 +44,35 @@ class Effect(StrEnum):
     UNKNOWN = "unknown"  # the primary does not answer this
 
 
-@dataclass(frozen=True, slots=True)
-class CommitWaitProblem:
-    """One reason why commits return without the stores, or do not return at all.
+_SEVERITIES: Final = {
+    Effect.UNCONFIRMED: Severity.CRITICAL,
+    Effect.BLOCKED: Severity.CRITICAL,
+    Effect.BOUNDED: Severity.WARNING,
+    Effect.UNKNOWN: Severity.UNKNOWN,
+}
 
-    ``hint`` is the command or the SQL that solves it.
+
+def commit_finding(effect: Effect, cause: str, remedy: str = "") -> Finding:
+    """Report one reason why commits return without the stores, or do not return at all.
+
+    The id names only the effect, so that it is the same for a finding that was read from a beacon.
     """
+    return Finding(f"commit-wait/{effect}", _SEVERITIES[effect], cause, remedy)
 
-    effect: Effect
-    text: str
-    hint: str = ""
 
-    @classmethod
-    def from_record(cls, record: Mapping[str, Any]) -> CommitWaitProblem:
-        """Build a problem from its JSON form in a beacon."""
-        return cls(Effect(record["effect"]), str(record["text"]), str(record["hint"]))
+def effect_of(problem: Finding) -> Effect:
+    """Return what a result of `commit_finding` does to commits."""
+    return Effect(problem.id.partition("/")[2])
 
-    def record(self) -> dict[str, str]:
-        """Return the problem in its JSON form."""
-        return {name: str(value) for name, value in asdict(self).items()}
+
+def problem_record(problem: Finding) -> dict[str, str]:
+    """Return a result of `commit_finding` in the form that it has in a beacon."""
+    return {"effect": effect_of(problem).value, "text": problem.text, "hint": problem.remedy}
+
+
+def problem_from_record(record: Mapping[str, Any]) -> Finding:
+    """Build a finding from its form in a beacon."""
+    return commit_finding(Effect(record["effect"]), str(record["text"]), str(record["hint"]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +82,7 @@ class CommitReport:
     Times are seconds before the beacon, and None if the primary has never answered.
     """
 
-    problems: tuple[CommitWaitProblem, ...] = ()
+    problems: tuple[Finding, ...] = ()
     answered_s: float | None = None
     since_s: float | None = None  # how long ``problems`` have been the same
     clock_ahead_s: float = 0.0  # the primary's clock, compared with the leader's
@@ -133,9 +144,7 @@ class PrimaryState:
         return hint(self.manager, {NAMES: value}, current=self.standby_names, slot=self.slot)
 
 
-def problems(
-    state: PrimaryState, *, sync: bool, us: str = APPLICATION_NAME, expected: int = 0
-) -> tuple[CommitWaitProblem, ...]:
+def problems(state: PrimaryState, *, sync: bool, us: str = APPLICATION_NAME, expected: int = 0) -> tuple[Finding, ...]:
     """List everything that lets commits return before they are on two stores, or keeps them from returning.
 
     ``sync`` is false for durability ``async``. ``us`` is the DRaaS server's standby name. ``expected`` is the system
@@ -144,42 +153,42 @@ def problems(
     if expected and state.system_identifier not in {None, expected}:
         text = f"the primary's address leads to another database system, {state.system_identifier}"
         advice = "name the protected server in [system] dsn; after pg_upgrade: threefold upgrade accept"
-        return (CommitWaitProblem(Effect.UNCONFIRMED, text, advice),)
+        return (commit_finding(Effect.UNCONFIRMED, text, advice),)
     if state.in_recovery:
         text = "the server at the primary's address is in recovery: it takes no writes"
         advice = "name the primary in [system] dsn, or promote this server"
         if state.manager is not None:
             advice = f"name every node of the {state.manager} in [system] dsn; {state.manager.tool} promotes one"
-        return (CommitWaitProblem(Effect.BLOCKED, text, advice),)
+        return (commit_finding(Effect.BLOCKED, text, advice),)
     if not our_ack_is_required(state.standby_names, us):
         return (_not_required(state, us), *_settings(state, sync=sync))
     found = (*_settings(state, sync=sync), *_standbys(state, us))
     return _while_guard_stands_in(found) if state.stand_in else found
 
 
-def guard_stands_in(found: Iterable[CommitWaitProblem] | None) -> bool:
+def guard_stands_in(found: Iterable[Finding] | None) -> bool:
     """Decide from the primary's problems whether the guard is confirming commits in place of our standbys."""
     return any(each.text == GOES_ON for each in found or ())
 
 
-def _while_guard_stands_in(found: Iterable[CommitWaitProblem]) -> tuple[CommitWaitProblem, ...]:
+def _while_guard_stands_in(found: Iterable[Finding]) -> tuple[Finding, ...]:
     """Reword the problems for the time in which the guard confirms commits, and put that fact first.
 
     What would make commits wait is then only the cause of the unprotected period.
     """
     causes = (
-        CommitWaitProblem(Effect.UNCONFIRMED, each.text.removeprefix(WAIT), each.hint.partition("; or to go on")[0])
-        if each.text.startswith(WAIT) and not each.hint.startswith(START_OTHER)
+        commit_finding(Effect.UNCONFIRMED, each.text.removeprefix(WAIT), each.remedy.partition("; or to go on")[0])
+        if each.text.startswith(WAIT) and not each.remedy.startswith(START_OTHER)
         else each
         for each in found
     )
     return (
-        CommitWaitProblem(Effect.UNCONFIRMED, GOES_ON, "the protection returns by itself when the cause ends"),
+        commit_finding(Effect.UNCONFIRMED, GOES_ON, "the protection returns by itself when the cause ends"),
         *causes,
     )
 
 
-def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
+def _not_required(state: PrimaryState, us: str) -> Finding:
     """Describe the problem that synchronous_standby_names does not require the DRaaS server, with its remedy."""
     names = state.standby_names
     advice = state.names_hint(state.wanted_names(us))
@@ -194,24 +203,22 @@ def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
         text = f"commits do not always wait for the stores: {names!r} accepts another standby's confirmation"
     else:
         text = f"commits do not wait for the stores: synchronous_standby_names is {names!r}"
-    return CommitWaitProblem(Effect.UNCONFIRMED, text, advice)
+    return commit_finding(Effect.UNCONFIRMED, text, advice)
 
 
-def _settings(state: PrimaryState, *, sync: bool) -> Iterator[CommitWaitProblem]:
+def _settings(state: PrimaryState, *, sync: bool) -> Iterator[Finding]:
     """Yield a problem for each value of synchronous_commit, of the server or an override, that is not safe."""
     name, wanted = "synchronous_commit", "on" if sync else "remote_write"
     if state.synchronous_commit is None:
         text = f"synchronous_commit of the server is hidden by a setting of role {state.role} or of its database"
-        yield CommitWaitProblem(
-            Effect.UNKNOWN, text, f"on the primary: ALTER ROLE {identifier(state.role)} RESET {name};"
-        )
+        yield commit_finding(Effect.UNKNOWN, text, f"on the primary: ALTER ROLE {identifier(state.role)} RESET {name};")
     elif (effect := _effect(state.synchronous_commit, sync=sync)) is not None:
         advice = _SYNC if effect is Effect.BOUNDED else hint(state.manager, {name: wanted})
-        yield CommitWaitProblem(effect, _meaning(effect, state.synchronous_commit, ""), advice)
+        yield commit_finding(effect, _meaning(effect, state.synchronous_commit, ""), advice)
     for each in state.overrides:
         if (effect := _effect(each.value, sync=sync)) is not None:
             advice = _SYNC if effect is Effect.BOUNDED else f"on the primary: {each.reset}"
-            yield CommitWaitProblem(effect, _meaning(effect, each.value, f" of {each.whose}"), advice)
+            yield commit_finding(effect, _meaning(effect, each.value, f" of {each.whose}"), advice)
 
 
 def _effect(value: str, *, sync: bool) -> Effect | None:
@@ -242,7 +249,7 @@ def _meaning(effect: Effect, value: str, whose: str) -> str:
             return f"unknown whether {commits} wait for the stores: {setting}"
 
 
-def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
+def _standbys(state: PrimaryState, us: str) -> Iterator[Finding]:
     """Yield the problems of the connected standbys, given that synchronous_standby_names requires ours.
 
     The standby with our name has to be the DRaaS server, no other standby may confirm in its place, and all required
@@ -250,21 +257,21 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
     """
     if state.slot_lost:
         text = f"commits wait: the primary no longer keeps the WAL for replication slot {state.slot}"
-        yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect, or threefold snapshot")
+        yield commit_finding(Effect.BLOCKED, text, "threefold protect, or threefold snapshot")
     if not state.sees_standbys:
         text = f"role {state.role} may not read pg_stat_replication"
-        yield CommitWaitProblem(Effect.UNKNOWN, text, f"on the primary: GRANT pg_monitor TO {identifier(state.role)};")
+        yield commit_finding(Effect.UNKNOWN, text, f"on the primary: GRANT pg_monitor TO {identifier(state.role)};")
         return
     named = [each for each in state.senders if each.name == us.lower()]
     if any(not each.ours and each.sync_state in {"sync", "quorum"} for each in named):
         text = f"another standby has the application_name {us}, and commits return on its confirmation"
-        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give that standby another application_name")
+        yield commit_finding(Effect.UNCONFIRMED, text, "give that standby another application_name")
         return
     count, listed = parse_standby_names(state.standby_names) or (1, ())
     others = [each.name for each in state.senders if each.counts and each.name != us.lower()]
     if len(others) >= count:
         text = "commits do not always wait for the stores: several other standbys share an application_name"
-        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give each standby its own application_name")
+        yield commit_finding(Effect.UNCONFIRMED, text, "give each standby its own application_name")
         return
     ours = next((each for each in named if each.ours), None)
     yield from _draas_server(ours, state)
@@ -276,36 +283,36 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
             advice = f"{START_OTHER}, or take it out of synchronous_standby_names"
             if state.manager is not None:
                 advice = f"{START_OTHER}; `threefold check` shows a value that holds after a fail-over"
-            yield CommitWaitProblem(Effect.BLOCKED, text, advice)
+            yield commit_finding(Effect.BLOCKED, text, advice)
     for link in state.agent_links or ():
         if link.awaited and link.lag_s >= _STALLED_S:
             text = f"commits wait: the files agent {link.name} has stopped confirming"
-            yield CommitWaitProblem(Effect.BLOCKED, text, "see the log of `threefold files run`")
+            yield commit_finding(Effect.BLOCKED, text, "see the log of `threefold files run`")
 
 
-def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[CommitWaitProblem]:
+def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[Finding]:
     """Yield the problem of the DRaaS server's connection ``ours``, if it is absent, not ready or not counted."""
     if ours is None:
         if not state.slot_lost:
             text = "commits wait: no DRaaS server is connected to the primary"
-            yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect")
+            yield commit_finding(Effect.BLOCKED, text, "threefold protect")
     elif ours.state != "streaming":
-        yield CommitWaitProblem(Effect.BLOCKED, f"commits wait: the DRaaS server is not streaming yet ({ours.state})")
+        yield commit_finding(Effect.BLOCKED, f"commits wait: the DRaaS server is not streaming yet ({ours.state})")
     elif ours.sync_state == "async" and ours.flushed is None:  # PostgreSQL shows this until the first confirmation
-        yield CommitWaitProblem(Effect.BLOCKED, "commits wait: the DRaaS server has not confirmed yet")
+        yield commit_finding(Effect.BLOCKED, "commits wait: the DRaaS server has not confirmed yet")
     elif ours.sync_state not in {"sync", "quorum"} and not state.stand_in:  # a guard may have its place
         text = f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}"
-        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "threefold check")
+        yield commit_finding(Effect.UNCONFIRMED, text, "threefold check")
 
 
-def _missing_agent(state: PrimaryState, name: str, us: str) -> CommitWaitProblem:
+def _missing_agent(state: PrimaryState, name: str, us: str) -> Finding:
     """Describe the problem that commits wait for the files agent ``name``, which is absent or still scanning."""
     rest = (each for each in listed_standbys(state.standby_names) if each.startswith(FILES_STANDBY) and each != name)
     release = state.names_hint(standby_names(state.manager, rest, current=state.standby_names, us=us))
     if any(each.name == name for each in state.senders):
         text = f"commits wait: the files agent {name} has not confirmed yet: it scans its files"
-        return CommitWaitProblem(Effect.BLOCKED, text, f"wait; or to go on without it, {release}")
+        return commit_finding(Effect.BLOCKED, text, f"wait; or to go on without it, {release}")
     text = f"commits wait: the files agent {name} is not connected to the primary"
     if name not in state.agents:
-        return CommitWaitProblem(Effect.BLOCKED, f"{text}, and no [[files]] here waits for it", release)
-    return CommitWaitProblem(Effect.BLOCKED, text, f"{agent_command(name)}; or to go on without it, {release}")
+        return commit_finding(Effect.BLOCKED, f"{text}, and no [[files]] here waits for it", release)
+    return commit_finding(Effect.BLOCKED, text, f"{agent_command(name)}; or to go on without it, {release}")

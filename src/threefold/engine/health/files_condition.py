@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.engine.health import manager_advice
 from threefold.engine.health.agent_links import AgentLink, agent_command
-from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, RestoreLeft, SetStatus
 from threefold.engine.health.protection import Assessment, Commits, Protection, state_of
 from threefold.kernel.finding import Finding, Severity, gravest_first
@@ -198,7 +198,7 @@ def _absent(standby: str, seen: BeaconSeen) -> Finding:
 
 def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits, now: datetime) -> SetCondition:
     """Judge a set whose agent runs and reports it: collect its faults, and calculate its RPO."""
-    holds_commits = all(each.effect is Effect.BLOCKED for each in commits.problems or ())
+    holds_commits = all(effect_of(each) is Effect.BLOCKED for each in commits.problems or ())
     synchronous = wanted.waits and status.waits and link.awaited and holds_commits
     starting = status.starting or not link.confirms
     pending_s = _age_s(status.pending_since, now) if status.pending_files else None

@@ -14,7 +14,14 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from threefold.engine.health.active_site import GUARD_SESSION
-from threefold.engine.health.commit_wait import GOES_ON, START_OTHER, WAIT, Effect, guard_stands_in
+from threefold.engine.health.commit_wait import (
+    GOES_ON,
+    START_OTHER,
+    WAIT,
+    Effect,
+    effect_of,
+    guard_stands_in,
+)
 from threefold.engine.health.files_condition import SetCondition, with_files
 from threefold.engine.health.left_out import LeftOut
 from threefold.engine.health.loss import Loss, loss_reasons
@@ -223,7 +230,7 @@ def _only_stores_confirm(core: Core) -> bool:
     That is so if the primary has answered, and neither it, a guard nor a spool confirms commits without the stores.
     """
     problems, spools = core.commits.problems, core.leader is not None and core.leader.state == "spooling"
-    return problems is not None and not spools and not any(each.effect is Effect.UNCONFIRMED for each in problems)
+    return problems is not None and not spools and not any(effect_of(each) is Effect.UNCONFIRMED for each in problems)
 
 
 def _has_lost_leader(core: Core) -> bool:

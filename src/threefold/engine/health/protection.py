@@ -8,12 +8,12 @@ unknown, and is shown with the time of the last observation; it never counts as 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
 from threefold.engine.health.agent_links import AgentLink
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.store_writes import STALE_S
 from threefold.kernel.finding import Finding, Severity
@@ -45,7 +45,7 @@ class Commits:
     - ``wanted_names``, ``guard`` and ``waiting_s`` are as in `PrimaryState`. They are "", None and 0 if unknown.
     """
 
-    problems: tuple[CommitWaitProblem, ...] | None
+    problems: tuple[Finding, ...] | None
     error: str = ""
     since_s: float | None = None
     agents: tuple[AgentLink, ...] | None = None
@@ -164,7 +164,7 @@ def assess(
         found.append(Finding("snapshot", Severity.WARNING, text, "threefold snapshot"))
     reasons = tuple(sorted(found, key=lambda reason: (-reason.severity.rank, reason.since_s is None)))
     protection = state_of(reasons)
-    bounded = any(each.effect is Effect.BOUNDED for each in commits.problems or ())
+    bounded = any(effect_of(each) is Effect.BOUNDED for each in commits.problems or ())
     between = leader is not None and leader.state == "between-epochs"
     measured = protection in {Protection.PROTECTED, Protection.DEGRADED} and not bounded and not between
     return Assessment(protection, measured, reasons)
@@ -172,12 +172,6 @@ def assess(
 
 GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 _HELD_BACK: Final = frozenset({Effect.BLOCKED, Effect.BOUNDED})
-_OF_EFFECT: Final = {
-    Effect.UNCONFIRMED: Severity.CRITICAL,
-    Effect.BLOCKED: Severity.CRITICAL,
-    Effect.BOUNDED: Severity.WARNING,
-    Effect.UNKNOWN: Severity.UNKNOWN,
-}
 _STATES: Final = {
     Severity.CRITICAL: Protection.UNPROTECTED,
     Severity.UNKNOWN: Protection.UNKNOWN,
@@ -213,9 +207,9 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
         hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
         yield Finding("primary", Severity.UNKNOWN, text, hint, since_s=commits.since_s)
     for problem in commits.problems or ():
-        passes = begins and problem.effect is Effect.BLOCKED
-        severity = Severity.WARNING if passes else _OF_EFFECT[problem.effect]
-        yield Finding("commit-wait", severity, problem.text, problem.hint, since_s=commits.since_s)
+        passes = begins and effect_of(problem) is Effect.BLOCKED
+        severity = Severity.WARNING if passes else problem.severity
+        yield replace(problem, severity=severity, since_s=commits.since_s)
 
 
 def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits) -> Iterator[Finding]:
@@ -253,7 +247,7 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
 
 def _commits_need_leader(commits: Commits) -> bool:
     """Decide whether the primary was seen to hold commits until a DRaaS server confirms them."""
-    return commits.problems is not None and all(each.effect in _HELD_BACK for each in commits.problems)
+    return commits.problems is not None and all(effect_of(each) in _HELD_BACK for each in commits.problems)
 
 
 def _of_state(leader: LeaderSeen, unconnected: Severity) -> Iterator[Finding]:

@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.health.store_writes import STALE_S
 
 QUIET_S: Final = 30.0
@@ -95,5 +95,5 @@ def is_well(status: LeaderStatus) -> bool:
         and not (status.snapshot_pending or status.spool_bytes)
         and all(line.state == "voting" for line in status.stores)
         # With an unknown effect, our role may also be unable to see the sessions that ask for a beacon.
-        and all(each.effect is not Effect.UNKNOWN for each in report.problems)
+        and all(effect_of(each) is not Effect.UNKNOWN for each in report.problems)
     )

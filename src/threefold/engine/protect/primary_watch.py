@@ -20,7 +20,13 @@ from psycopg.rows import dict_row
 
 from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION, PrimaryAddress
 from threefold.engine.health.agent_links import AgentLags, AgentLink, WalSender
-from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect, PrimaryState, problems
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    Effect,
+    PrimaryState,
+    effect_of,
+    problems,
+)
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.manager import SIGNS_QUERY, Manager, recognise
 from threefold.engine.health.manager_advice import is_verbatim
@@ -30,6 +36,7 @@ from threefold.engine.protect.settings_recorder import SettingsRecorder
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.finding import Finding
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.kernel.tasks import cancel_and_wait
@@ -288,9 +295,9 @@ class CommitLog:
         self._known: tuple[str, ...] | None = None
         self._waited = False  # commits have waited for the stores at least once
 
-    def observe(self, found: tuple[CommitWaitProblem, ...], report: Report) -> None:
+    def observe(self, found: tuple[Finding, ...], report: Report) -> None:
         """Log a change in whether commits return without the stores, given the primary's current problems."""
-        unconfirmed = [each for each in found if each.effect is Effect.UNCONFIRMED]
+        unconfirmed = [each for each in found if effect_of(each) is Effect.UNCONFIRMED]
         texts, before = tuple(each.text for each in unconfirmed), self._known
         self._known = texts
         if not texts:
@@ -300,7 +307,7 @@ class CommitLog:
             return
         if texts == before:
             return
-        reason, hint = "; ".join(texts), "; ".join(dict.fromkeys(each.hint for each in unconfirmed))
+        reason, hint = "; ".join(texts), "; ".join(dict.fromkeys(each.remedy for each in unconfirmed))
         hint = "threefold check" if is_verbatim(hint) else hint  # a log line cannot be pasted
         if not self._waited:  # the normal state until synchronous_standby_names is set
             report("commits do not wait for the stores yet", level="warning", reason=reason, hint=hint)
@@ -352,7 +359,7 @@ class PrimaryWatch:
         self._deps = deps
         self._sync = sync
         self._system_identifier = system_identifier
-        self._problems: tuple[CommitWaitProblem, ...] = ()
+        self._problems: tuple[Finding, ...] = ()
         self._lags = AgentLags()
         self._agents: tuple[AgentLink, ...] | None = None
         self._guard: str | None = None

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.point.protected_server import FRESH
@@ -59,7 +59,7 @@ def doubt_about(leader: LeaderStatus | None, now: datetime) -> str:
         return "the newest part of the log has no snapshot yet"
     if leader.commits is None or leader.commits.answered_s is None:
         return "the DRaaS server has not found out whether commits wait for the stores"
-    return "; ".join(each.text for each in leader.commits.problems if each.effect is not Effect.BLOCKED)
+    return "; ".join(each.text for each in leader.commits.problems if effect_of(each) is not Effect.BLOCKED)
 
 
 async def recovery_point(start: LogAtStart, plan: Plan, replayed_to: Lsn, pg_wal: Path, clock: Clock) -> RecoveryPoint:

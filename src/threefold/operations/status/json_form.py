@@ -9,7 +9,7 @@ from typing import Any
 
 from threefold.engine.failover.states import SystemState, state_after
 from threefold.engine.failover.switching.steps import Switch, Switches
-from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.beacon import LeaderStatus, leader_record
 from threefold.engine.health.protection import Assessment, Protection, state_of
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.json_value import json_value
@@ -111,7 +111,8 @@ def _leader_facts(status: ProtectionStatus) -> dict[str, Any] | None:
     leader = _leader_with_silent_stores(status)
     if leader is None:
         return None
-    facts = {name: value for name, value in asdict(leader).items() if name not in {"history", "idle_s", "paused_s"}}
+    record = leader_record(leader)
+    facts = {name: value for name, value in record.items() if name not in {"history", "idle_s", "paused_s"}}
     return {**facts, "settled": leader.settled, "received": leader.received}
 
 

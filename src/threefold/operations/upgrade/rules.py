@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.operations.upgrade.processes import KnownProcess, why_held_back
@@ -136,8 +136,8 @@ def _require_protection(seen: Situation) -> None:
     if not primary.streams:
         raise Unavailable("no DRaaS server streams from the primary", hint="threefold protect")
     for problem in primary.problems:
-        if problem.effect is Effect.UNCONFIRMED:
-            raise Refused(problem.text, hint=f"{problem.hint} If that is intended, add --force")
+        if effect_of(problem) is Effect.UNCONFIRMED:
+            raise Refused(problem.text, hint=f"{problem.remedy} If that is intended, add --force")
     if seen.alarmed_agents:
         raise Unavailable(
             f"the agent at {', '.join(seen.alarmed_agents)} takes the primary for failed, and could order a switch",

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from threefold.engine.health.commit_wait import CommitWaitProblem
 from threefold.engine.health.manager import Manager
+from threefold.kernel.finding import Finding
 from threefold.kernel.lsn import Lsn
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice
@@ -36,7 +36,7 @@ class RunningCluster:
     in_recovery: bool = False
     streams: bool = False
     settings: Mapping[str, str] = field(default_factory=dict)
-    problems: Sequence[CommitWaitProblem] = ()
+    problems: Sequence[Finding] = ()
     first_xid: int = 0  # template0's datfrozenxid, which pg_upgrade sets to the old cluster's next transaction id
     manager: Manager | None = None
 

@@ -11,6 +11,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import sentence
 
 
@@ -59,37 +60,41 @@ EXPLANATIONS: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class MeasuredFinding:
-    """A measured weakness of the protection, as the plan shows it.
+_SEVERITIES: Final = {
+    Level.DEGRADED: Severity.WARNING,
+    Level.UNPROTECTED: Severity.CRITICAL,
+    Level.UNKNOWN: Severity.UNKNOWN,
+}
 
-    ``text`` is for all readers of the plan. ``remedy`` gives administrators the cause and the command.
+
+def measured_findings(level: Level, faults: Sequence[Fault], drills: Drills | None) -> list[Finding]:
+    """List what is wrong with the protection and the drills. ``faults`` has the most severe first.
+
+    A finding's text is for all readers of the plan. Its remedy gives administrators the details and the command.
     """
-
-    text: str
-    remedy: str = ""
-
-
-def measured_findings(level: Level, faults: Sequence[Fault], drills: Drills | None) -> list[MeasuredFinding]:
-    """List what is wrong with the protection and the drills. ``faults`` has the most severe first."""
     return [*_protection(level, faults), *_drills(drills)]
 
 
-def _protection(level: Level, faults: Sequence[Fault]) -> Iterator[MeasuredFinding]:
+def _protection(level: Level, faults: Sequence[Fault]) -> Iterator[Finding]:
     if level is not Level.PROTECTED:
         cause = faults[0] if faults else Fault("", "threefold status")
-        yield MeasuredFinding(
-            f"{WORDS[level]}. {EXPLANATIONS[level]}", f"{sentence(cause.text)} {_hint(cause)}".strip()
+        yield Finding(
+            "protection",
+            _SEVERITIES[level],
+            f"{WORDS[level]}. {EXPLANATIONS[level]}",
+            f"{sentence(cause.text)} {_hint(cause)}".strip(),
         )
 
 
-def _drills(drills: Drills | None) -> Iterator[MeasuredFinding]:
+def _drills(drills: Drills | None) -> Iterator[Finding]:
     if drills is None:
-        yield MeasuredFinding("The result of the last drill is unknown.")
+        yield Finding("drill-unknown", Severity.WARNING, "The result of the last drill is unknown.")
     elif drills.faults:
-        yield from (MeasuredFinding(sentence(each.text), _hint(each)) for each in drills.faults)
+        yield from (Finding("drill", Severity.WARNING, sentence(each.text), _hint(each)) for each in drills.faults)
     elif drills.passed_at is None:
-        yield MeasuredFinding("No drill has passed yet.", "To prove the recovery: threefold drill run")
+        yield Finding(
+            "no-drill", Severity.WARNING, "No drill has passed yet.", "To prove the recovery: threefold drill run"
+        )
 
 
 def _hint(fault: Fault) -> str:

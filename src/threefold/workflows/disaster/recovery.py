@@ -14,7 +14,11 @@ from threefold.assembly.bootstrap.components import Components, active_site_read
 from threefold.engine.failover.detection.monitor_report import ProbeResult
 from threefold.engine.failover.detection.postgres_probe import PostgresProbe
 from threefold.engine.health.beacon import LeaderStatus, read_leader, sequence
-from threefold.engine.health.commit_wait import CommitReport, Effect
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    Effect,
+    effect_of,
+)
 from threefold.engine.recover.plan.log import opened_log
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
 from threefold.engine.recover.plan.targets import Latest
@@ -118,7 +122,7 @@ def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedS
 def _confirms_early(leader: LeaderStatus) -> bool:
     """Tell whether the primary confirms commits before the stores have them."""
     problems = leader.commits.problems if leader.commits else ()
-    return leader.durability == "async" or any(each.effect is Effect.UNCONFIRMED for each in problems)
+    return leader.durability == "async" or any(effect_of(each) is Effect.UNCONFIRMED for each in problems)
 
 
 def _wal_end(commits: CommitReport | None) -> tuple[datetime, Lsn] | None:

@@ -21,7 +21,11 @@ from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.expected_time import Expected, expected_time
 from threefold.engine.failover.switching.steps import Active, Switch
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import Effect, guard_stands_in
+from threefold.engine.health.commit_wait import (
+    Effect,
+    effect_of,
+    guard_stands_in,
+)
 from threefold.engine.recover.machine.requirements import LACKS
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
@@ -307,7 +311,7 @@ def _loss(request: SwitchRequest) -> str:
     if request.stops_source and leader.state == "streaming" and not request.leader_silent:
         return nothing
     problems = leader.commits.problems if leader.commits else ()
-    if early := next((each for each in problems if each.effect is Effect.UNCONFIRMED), None):
+    if early := next((each for each in problems if effect_of(each) is Effect.UNCONFIRMED), None):
         return f"confirmed changes that the stores lack, because {early.text}"
     if leader.spool_bytes:
         return f"up to {size(leader.spool_bytes)} of confirmed changes, which are only in the spool on {leader.host}"
