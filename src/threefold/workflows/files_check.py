@@ -11,10 +11,11 @@ from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.file_paths import path_at
+from threefold.assembly.bootstrap.files_rows import row_source
 from threefold.assembly.bootstrap.files_secrets import all_excluded, withheld
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
+from threefold.engine.check.files import LocalSet, check_path, check_queries, check_watches
 from threefold.engine.check.files_survey import Survey
 from threefold.engine.health.acceptance import meaningless, quoted
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
@@ -83,9 +84,9 @@ async def _check_set(
             for each in status.problems
             if not (survey and survey.complete and each.kind == FilesProblemKind.LINK_OUT)  # the survey has named them
         ]
-    if files.references and files.database and dsn:
+    if dsn and (rows := row_source(files, settings)):
         here = root if survey else None
-        findings.append(await check_query(files.name, files.references, dsn, files.database, here, files.follow))
+        findings += await check_queries(files.name, rows, dsn, here, files.follow)
     return findings, (survey, status) if survey else None
 
 

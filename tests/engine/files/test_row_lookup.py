@@ -204,7 +204,8 @@ async def test_the_role_gets_the_columns_of_the_queries_and_can_still_be_dropped
             await sql(f"CREATE SCHEMA {name}; SET search_path = {name}; {tables}{others}")
             application = Application(presets()[name], "crm", name)
             rows, denied = RowSource("crm", application.files[0].references), await seen(Coverage())
-            assert (denied.gaps, denied.notes[0].startswith("not checked whether")) == ((), True)
+            assert [each.key for each in denied.gaps] == ["database:crm"] * application.needs_files
+            assert denied.notes[0].startswith("not checked whether")
             assert f'GRANT SELECT ON "{name}".' in denied.notes[0]
             await administrator.allow_lookup(primary, "crm", ["SELECT path FROM absent", rows.references])
             assert said[-1].endswith('which fails: relation "absent" does not exist')

@@ -3,20 +3,45 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 
 from threefold.assembly.settings.files import FileSet
+from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.row_findings import RowSource
-from threefold.engine.health.left_out import Coverage
+from threefold.engine.health.database_pattern import includes, is_pattern
+from threefold.engine.health.left_out import DATABASE, Coverage
 
 
-def row_source(own: FileSet) -> RowSource | None:
+def row_source(own: FileSet, settings: Settings) -> RowSource | None:
     """Describe the rows of a set, if it has a query for them."""
-    return RowSource(own.database, own.references, own.path) if own.database and own.references else None
+    if not (own.database and own.references):
+        return None
+    return RowSource(own.database, own.references, own.path, other_databases(own, settings))
+
+
+def other_databases(own: FileSet, settings: Settings) -> tuple[str, ...]:
+    """List the databases that a pattern in the set's `database` does not stand for, as names or patterns.
+
+    They are those accepted as unprotected, and those whose folder another set has elsewhere: a second installation of
+    the application may use the same server.
+    """
+    if not is_pattern(own.database):
+        return ()
+    start = f"{DATABASE}:"
+    found = [each.removeprefix(start) for each in settings.system.accept if each.startswith(start)]
+    for other in settings.files:
+        path, database = Path(other.path), other.database
+        if database is None or other.is_bucket or path.is_relative_to(own.path):
+            continue
+        is_narrower = database != own.database and includes(own.database, database)
+        if is_narrower and (path.name == database or other.references == own.references):
+            found.append(database)
+    return tuple(found)
 
 
 def references_by_database(sets: Sequence[FileSet]) -> dict[str, list[str]]:
-    """List the queries of each database that a set names."""
-    names = dict.fromkeys(each.database for each in sets if each.database)
+    """List the queries of each database that a set names without a pattern."""
+    names = dict.fromkeys(each.database for each in sets if each.database and not is_pattern(each.database))
     return {name: [each.references for each in sets if each.database == name and each.references] for name in names}
 
 
@@ -28,4 +53,11 @@ def coverage_of(sets: Sequence[FileSet], accept: Sequence[str]) -> Coverage:
         {each.name: each.database for each in sets if each.database},
         tuple(each.name for each in sets if each.is_bucket),
         tuple(each.name for each in sets if each.references),
+        {each.name: _paths(each) for each in sets if not each.is_bucket},
+        {each.name: each.exclude for each in sets},
     )
+
+
+def _paths(files: FileSet) -> tuple[Path, ...]:
+    """List the paths that the settings give to a set, that of the first site first."""
+    return tuple(Path(each) for each in (files.path, files.recovery_path) if each)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, active_site_reader
 from threefold.assembly.bootstrap.file_paths import files_folder, path_at
+from threefold.assembly.bootstrap.files_rows import other_databases
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.files.in_place import live_root
@@ -27,7 +28,10 @@ def referenced_sets(parts: Components, sites: Sequence[Site]) -> tuple[Reference
         stores = SetStores(parts.stores, parts.keyring, parts.clock, each.name)
         local = () if each.is_bucket else tuple(map(Path, dict.fromkeys(paths)))
         is_copy = _is_copy_here(parts.settings, each, paths[0])
-        found.append(ReferencedSet(stores, paths[0], local, each.database, each.references, is_copy, each.follow))
+        without = other_databases(each, parts.settings)
+        found.append(
+            ReferencedSet(stores, paths[0], local, each.database, each.references, is_copy, each.follow, without)
+        )
     return tuple(found)
 
 

@@ -35,7 +35,11 @@ class FileSet(Section):
         description="Links below `path`, relative to it, whose targets are protected in their place. A recovery gives "
         "a folder or a file where the link was.",
     )
-    database: str | None = Field(default=None, description="The database in which `references` runs.")
+    database: str | None = Field(
+        default=None,
+        description="The database whose files these are, and in which `references` runs. With `*` for any text: each "
+        "such database that has the query's tables, with its files in the folder `path`/DATABASE.",
+    )
     references: str | None = Field(
         default=None,
         description="A query for the files that rows refer to: `path`, relative to the set, and optionally `size` and "

@@ -118,6 +118,7 @@ def _summary(choices: Choices, applications: Sequence[Application], folder: Path
     for part in choices.parts:
         if part.path is not None:
             yield "files", f"{part.name}: {part.path}"
+            yield from [("", "for every database, also later ones")] if part.every_database else []
             yield from [("", part.finding)] if part.finding and not part.doubtful else []
             yield from (("", each) for each in part.followed)
             yield from [("", f"{limit}.")] if (limit := _limit(part)) else []

@@ -9,6 +9,7 @@ from rich.markup import escape
 
 from threefold.cli.shared.words import table
 from threefold.engine.check.applications import NO_FILES, without_files
+from threefold.engine.health.left_out import DATABASE
 from threefold.engine.health.protection import Protection
 from threefold.kernel.words import size
 from threefold.operations.status.system_status import ProtectionStatus
@@ -18,9 +19,11 @@ COLOURS: Final = {Tone.BAD: "red", Tone.UNKNOWN: "yellow", Tone.WARNING: "yellow
 
 
 def files_lines(status: ProtectionStatus) -> list[RenderableType]:
+    in_state = {each.subject for each in status.left_out if each.kind == DATABASE}
+    others = [each for each in status.applications if each.database not in in_state]
     warnings: list[RenderableType] = [
         line
-        for each in map(without_files, status.applications)
+        for each in map(without_files, others)
         for line in (f"[yellow]{escape(each.text)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
     ]
     remarks = [escape(each) for each in files_remarks(status)]

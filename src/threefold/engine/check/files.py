@@ -11,7 +11,7 @@ import asyncio
 import os
 import pwd
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -20,10 +20,13 @@ import psycopg
 from threefold.engine.check.files_survey import Examples, Survey, survey
 from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.references import Connection, Fault, Folder, check_references, normalised, read_only
+from threefold.engine.files.row_databases import databases_of
+from threefold.engine.files.row_findings import RowSource
 from threefold.engine.files.source import excluding
 from threefold.engine.files.volumes import is_volume
 from threefold.engine.files.watch_limit import watch_limit
 from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
+from threefold.engine.health.database_pattern import is_pattern
 from threefold.engine.health.files_beacon import FilesProblemKind, SetStatus
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
@@ -254,6 +257,30 @@ def _count_watches(found: Survey, status: SetStatus | None) -> tuple[int, bool]:
     if status is None or status.starting or not (status.watches or status.has_fanotify):
         return found.folders, found.complete
     return status.watches if status.has_fanotify else max(status.watches, found.folders), True
+
+
+async def check_queries(
+    name: str, rows: RowSource, dsn: str, root: Path | None, follow: tuple[str, ...] = ()
+) -> list[Finding]:
+    """Check a set's query in each of its databases, as `check_query` does in one."""
+    if not is_pattern(rows.database):
+        return [await check_query(name, rows.references, dsn, rows.database, root, follow)]
+    title = f"references of {name}"
+    try:
+        databases = await databases_of(dsn, rows)
+    except ThreefoldError as error:
+        cause = f"not checked: {error.message}"
+        return [Finding(f"references-unchecked/{name}", Severity.WARNING, cause, error.hint, subject=title)]
+    if not databases:
+        cause = f"no database {rows.database} that admits the role has the tables of the query"
+        remedy = "check `database` in [[files]], and pg_hba.conf"
+        return [Finding(f"references-unchecked/{name}", Severity.WARNING, cause, remedy, subject=title)]
+    found = []
+    for database in databases:
+        links = tuple(each.removeprefix(f"{database}/") for each in follow if each.startswith(f"{database}/"))
+        one = await check_query(name, rows.references, dsn, database, root / database if root else None, links)
+        found.append(replace(one, id=f"{one.id}/{database}", cause=f"in {database}: {one.cause}"))
+    return found
 
 
 async def check_query(

@@ -29,5 +29,6 @@ folder, and later_record.py records what has arrived. later_restore.py fetches t
 them to their paths. In the agent, later_awaited.py keeps the files that are still to come from counting as deleted.
 
 **Rows without files.** references.py runs the query that names the files of the rows, and row_lookup.py regularly looks
-those up in the stores. rows_elsewhere.py and engine/health/left_out.py find files that no set protects.
+those up in the stores, for each database that row_databases.py finds. rows_elsewhere.py and engine/health/left_out.py
+find files that no set protects.
 """

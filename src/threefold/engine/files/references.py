@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 from psycopg.rows import tuple_row
 
+from threefold.engine.health.database_pattern import in_set
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.words import first_line, plural
 from threefold.storage.files.version import shown
@@ -49,6 +50,10 @@ class Reference(NamedTuple):
     size: int | None = None
     algorithm: str = ""
     checksum: bytes = b""
+
+    def below(self, prefix: bytes) -> Reference:
+        """Return this row with its path in the folder that its database has in the set."""
+        return self._replace(path=in_set(prefix, self.path))
 
     @property
     def digest(self) -> bytes | None:
@@ -208,6 +213,14 @@ class Findings:
         if len(self.first) < _MAX_EXAMPLES and (reference.path, fault) not in self.first:
             self.first.append((reference.path, fault))
 
+    def include(self, other: Findings) -> None:
+        """Add the findings of another database."""
+        self.references += other.references
+        self.sizes += other.sizes
+        self.checksums += other.checksums
+        self.faults += other.faults
+        self.first = [*self.first, *other.first][:_MAX_EXAMPLES]
+
     @property
     def summary(self) -> str:
         """Return the counts as a sentence that names no file."""
@@ -233,10 +246,12 @@ async def check_references(
     checksums: bool = True,
     limit: int | None = None,
     advance: Callable[[int], None] = lambda _: None,
+    prefix: bytes = b"",
 ) -> Findings:
     """Run the reference query of the set ``name``, and compare up to ``limit`` of its rows with their files.
 
-    ``advance`` gets the number of rows after each batch. Raises BadInput for a wrong query, and Unavailable.
+    ``advance`` gets the number of rows after each batch. ``prefix`` is the database's folder in the set.
+    Raises BadInput for a wrong query, and Unavailable.
     """
     findings = Findings()
 
@@ -246,7 +261,8 @@ async def check_references(
 
     async with read_only(connection, name):
         rows = f"{await normalised(connection, name, query)} LIMIT {'ALL' if limit is None else limit}"
-        async for batch in batches(connection, rows):
+        async for read in batches(connection, rows):
+            batch = [each.below(prefix) for each in read]
             for reference, fault in zip(batch, await asyncio.to_thread(examine, batch), strict=True):
                 findings.add(reference, fault, checksums=checksums)
             advance(len(batch))

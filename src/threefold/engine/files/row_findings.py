@@ -5,7 +5,7 @@ No text has the name of a file: it can identify a customer, and alerts leave the
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -28,6 +28,7 @@ class RowSource:
     database: str
     references: str
     path: str = ""
+    without: tuple[str, ...] = ()  # the databases that a pattern in ``database`` does not stand for
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +71,17 @@ def without_files(name: str, missing: int, accept: Sequence[str]) -> RowFindings
     )
     text += f", {missing - allowed:,} more than accepted" if allowed else ""
     return RowFindings((FilesProblem(FilesProblemKind.ROWS_WITHOUT_FILES, text, hint),))
+
+
+def not_permitted(denied: Mapping[str, ThreefoldError]) -> RowFindings:
+    """Note the databases whose rows the role may not read, as is usual for one that the application has just created.
+
+    Their files are stored like the others, and drills check them, so this never becomes a problem.
+    """
+    if not denied:
+        return RowFindings()
+    error = next(iter(denied.values()))
+    return RowFindings(notes=(f"only drills check the rows' files in database {', '.join(denied)}; {error.hint}",))
 
 
 def without_lookup(

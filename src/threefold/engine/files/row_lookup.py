@@ -20,11 +20,13 @@ from threefold.engine.files import row_findings
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.observer import ProtectedSet
 from threefold.engine.files.references import Connection
+from threefold.engine.files.row_databases import databases_of
 from threefold.engine.files.row_findings import RowSource
 from threefold.engine.files.row_queries import on_primary, read_paths
 from threefold.engine.files.stored import StoredFiles
+from threefold.engine.health.database_pattern import in_set, prefix_of
 from threefold.engine.health.files_beacon import SetStatus
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.storage.files.version import Kind, Version
 from threefold.storage.files.version_table import Scratch
 
@@ -82,6 +84,7 @@ class RowLookup:
         self._succeeded_at: datetime | None = None
         self._tried_since: datetime | None = None  # the start of the first lookup since the last successful one
         self._error: ThreefoldError | None = None
+        self._denied: dict[str, ThreefoldError] = {}  # by database
         self._again_s = self._pace.again_s
         self._work_s = 0.0
 
@@ -89,6 +92,7 @@ class RowLookup:
         """Add the findings to a set's status. A lookup that runs for longer than a regular pause counts as failing."""
         name, accept, since, now = self._set.name, self._set.accept, self._tried_since, self._clock.now()
         status = row_findings.without_files(name, self._missing, accept).added_to(status)
+        status = row_findings.not_permitted(self._denied).added_to(status)
         if since is not None and (self._error or (now - since).total_seconds() > self._pace.regular_s):
             status = row_findings.without_lookup(name, self._error or _UNFINISHED, since, now, accept).added_to(status)
             status = replace(status, lookup_fails_since=since.isoformat())
@@ -143,8 +147,7 @@ class RowLookup:
 
         ``keep`` enters the query's paths in ``paths``, from which the files that are found are then removed.
         """
-        name, query = self._set.name, self._rows.references
-        await self._ask(partial(read_paths, name=name, query=query, keep=keep))
+        await self._read_all(keep)
         missing, last = 0, b""
         while page := await asyncio.to_thread(paths.named_after, last):
             stored, began = (await self._until_ready()).stored, self._clock.monotonic()
@@ -155,6 +158,26 @@ class RowLookup:
             self._work_s += took_s
             await self._clock.sleep(2 * took_s)  # commits need the same processor
         return missing
+
+    async def _read_all(self, keep: Callable[[list[bytes]], None]) -> None:
+        """Give the paths of the rows in all of the set's databases to ``keep``. Raises ThreefoldError.
+
+        A database that denies the query does not keep the others from being looked up.
+        """
+        databases = await databases_of((await self._until_ready()).dsn, self._rows)
+        if not databases:
+            raise BadInput("no database has the tables of the query", hint="correct `database` in [[files]]")
+        denied: dict[str, ThreefoldError] = {}
+        for database in databases:
+            keep_own = partial(_keep_below, keep, prefix_of(self._rows.database, database))
+            read = partial(read_paths, name=self._set.name, query=self._rows.references, keep=keep_own)
+            try:
+                await self._ask(database, read)
+            except BadInput as error:
+                denied[database] = error
+                if len(denied) == len(databases):
+                    raise
+        self._denied = denied
 
     def _absent(self, stored: StoredFiles, page: Iterable[bytes]) -> list[bytes]:
         """Return the paths of ``page`` whose files are neither stored nor in the folder, waiting to be stored.
@@ -172,11 +195,11 @@ class RowLookup:
                 absent.append(path)
         return absent
 
-    async def _ask(self, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
-        """Run ``work`` with a connection to the set's database on the primary, and count its time towards the pause."""
+    async def _ask(self, database: str, work: Callable[[Connection], Coroutine[Any, Any, T]]) -> T:
+        """Run ``work`` with a connection to a database on the primary, and count its time towards the pause."""
         dsn, began = (await self._until_ready()).dsn, self._clock.monotonic()
         try:
-            return await on_primary(dsn, self._rows.database, self._clock, work)
+            return await on_primary(dsn, database, self._clock, work)
         finally:
             self._work_s += self._clock.monotonic() - began
 
@@ -210,6 +233,11 @@ class _Paths(Scratch):
         """Keep only the ``absent`` paths of a page that was looked up, as suspects for the second run of the query."""
         self.query("DELETE FROM paths WHERE path BETWEEN ? AND ?", page[0], page[-1])
         self.write("INSERT INTO paths VALUES (?, 0)", zip(absent))
+
+
+def _keep_below(keep: Callable[[list[bytes]], None], prefix: bytes, paths: list[bytes]) -> None:
+    """Give the paths of one database's rows to ``keep``, as paths in the set."""
+    keep([in_set(prefix, each) for each in paths])
 
 
 def find_stored(

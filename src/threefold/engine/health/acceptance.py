@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 _OF_A_SET: Final = ("missing", "mass-change", "link", "open", "busy", "rows", "lookup")
-_OF_THE_SYSTEM: Final = ("set", "keys", "elsewhere")
+_OF_THE_SYSTEM: Final = ("set", "keys", "elsewhere", "database", "folder")
 
 
 def is_accepted(key: str, accepted: Iterable[str]) -> bool:

@@ -24,9 +24,11 @@ class PresetFiles:
     name: str  # of its [[files]] table
     holds: str  # for messages, such as "attachments"
     where: str  # how an administrator finds it
-    keys: bool = False  # keys or configuration, to which no row refers
+    keys: bool = False  # keys, configuration or code, to which no row refers
     optional: bool = False  # a default installation is complete without it
     paths: Collection[str] = ()  # the usual places; none of them has to exist
+    per_database: bool = False  # each database has a folder of its own name, in a folder that is called like `name`
+    sign: str = ""  # for an optional folder: a pattern of paths in it, which show that it is in use
     exclude: Collection[str] = ()
     references: str = ""
     elsewhere: str = ""  # a query for `place` and `rows`: the rows whose files are in a bucket or at another provider

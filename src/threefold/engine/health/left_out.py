@@ -2,6 +2,7 @@
 
 These are a set that only the stores know, an application's keys, and its files in a bucket or at another provider. The
 gaps belong to the system, so no files agent can report them. Each has a key for ``accept`` (acceptance.py).
+uncovered.py adds the databases and the folders that no set covers.
 """
 
 from __future__ import annotations
@@ -9,10 +10,12 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
 from threefold.engine.health.applications import Application, PresetFiles
+from threefold.engine.health.database_pattern import includes
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import plural
@@ -20,16 +23,18 @@ from threefold.kernel.words import plural
 SET: Final = "set"
 KEYS: Final = "keys"
 ELSEWHERE: Final = "elsewhere"
+DATABASE: Final = "database"
+FOLDER: Final = "folder"
 NOT_RECOGNISED: Final = "not checked whether an application has unprotected files"
 _MAX_NAMES: Final = 3
-_ADD: Final = "add [[files]] (docs/howto/protect-files.md)"
+ADD_SET: Final = "add [[files]] (docs/howto/protect-files.md)"
 
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
     """A gap in the protection: files that no set in the settings protects.
 
-    ``subject`` is the name of the set, or of the database. An accepted gap is no reason in the state.
+    ``subject`` is the name of the set or the database, or a folder. An accepted gap is no reason in the state.
     """
 
     kind: str
@@ -69,7 +74,7 @@ class Coverage:
 
     ``sets`` has the names in [[files]], and ``accept`` is the setting of that name. ``databases`` has the `database` of
     each set that names one. ``buckets`` and ``referenced`` name the sets that are a bucket or have `references`: they
-    hold attachments, and no keys.
+    hold attachments, and no keys. ``paths`` has the places of each set on a disk, and ``excluded`` its `exclude`.
     """
 
     sets: Collection[str] = ()
@@ -77,15 +82,17 @@ class Coverage:
     databases: Mapping[str, str] = field(default_factory=dict)
     buckets: Collection[str] = ()
     referenced: Collection[str] = ()
+    paths: Mapping[str, Sequence[Path]] = field(default_factory=dict)
+    excluded: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     def forgotten_sets(self, stored: Iterable[str]) -> tuple[LeftOut, ...]:
         """Return a gap for each set of files that the stores have, but that the settings do not name."""
         return tuple(
-            self._gap(
+            self.gap(
                 SET,
                 name,
                 f"the stores have the set of files {name}, but the settings do not, so nothing new is stored in it",
-                f"unless it was renamed or is no longer needed, {_ADD} with the name {name} again",
+                f"unless it was renamed or is no longer needed, {ADD_SET} with the name {name} again",
             )
             for name in sorted(stored)
             if name not in self.sets
@@ -97,7 +104,9 @@ class Coverage:
         An application is left out if a set that is a bucket names its database.
         """
         covered = {self.databases.get(name) for name in self.buckets}
-        return [each for each in found if each.has_providers and each.database not in covered]
+        return [
+            each for each in found if each.has_providers and not any(includes(one, each.database) for one in covered)
+        ]
 
     def files_elsewhere(self, counted: Iterable[RowsElsewhere]) -> Iterator[LeftOut]:
         """Yield a gap for each application whose counted rows have files in a bucket or at another provider."""
@@ -108,8 +117,8 @@ class Coverage:
                     f"{name} in database {database} has {plural(rows, 'file')} in a bucket or at another provider "
                     f"({_first(sorted(each.places))}), which no set protects"
                 )
-                remedy = f"{_ADD} with the bucket as its `path` and with database = {quoted(database)}"
-                yield self._gap(ELSEWHERE, database, text, remedy)
+                remedy = f"{ADD_SET} with the bucket as its `path` and with database = {quoted(database)}"
+                yield self.gap(ELSEWHERE, database, text, remedy)
 
     def not_counted(self, counted: Iterable[RowsElsewhere]) -> Iterator[tuple[str, ThreefoldError]]:
         """Yield a text and the error for each application whose files at other providers could not be counted.
@@ -136,7 +145,7 @@ class Coverage:
         A folder without `references` may have any keys if `threefold init` does not give its name. Like `init`, this
         gives a short name such as `keys` to one application, preferably to the one whose other set has a short name.
         """
-        known = {name for application in found for each in application.files for name in _names(application, each)}
+        known = {name for application in found for each in application.files for name in set_names(application, each)}
         folders = [name for name in self.sets if name not in self.buckets and name not in self.referenced]
         unnamed = {self.databases.get(name) for name in folders if name not in known}
         if None in unnamed:
@@ -152,7 +161,7 @@ class Coverage:
         short, others, free = [], [], list(self.sets)
         for application in found:
             files = [each for each in application.files if not each.keys]
-            keys = {name for each in application.files if each.keys for name in _names(application, each)}
+            keys = {name for each in application.files if each.keys for name in set_names(application, each)}
             own = {self._take(application, each, free) for each in files} - {None}
             own |= {name for name, database in self.databases.items() if database == application.database} - keys
             if any(each.name in own for each in files):
@@ -166,7 +175,7 @@ class Coverage:
 
         The returned name is removed from ``free``, so that a set covers only one application.
         """
-        for name in _names(application, files):
+        for name in set_names(application, files):
             if name in free and self.databases.get(name, application.database) == application.database:
                 free.remove(name)
                 return name
@@ -182,14 +191,14 @@ class Coverage:
                 "database, which are not protected"
             )
             places = "; ".join(f"{each.holds}: {each.where}" for each in lacking)
-            yield self._gap(KEYS, application.database, text, f"{_ADD} for {places}")
+            yield self.gap(KEYS, application.database, text, f"{ADD_SET} for {places}")
 
-    def _gap(self, kind: str, subject: str, text: str, remedy: str) -> LeftOut:
+    def gap(self, kind: str, subject: str, text: str, remedy: str) -> LeftOut:
         """Build a gap, marked as accepted if the setting ``accept`` matches it."""
         return LeftOut(kind, subject, text, remedy, is_accepted(f"{kind}:{subject}", self.accept))
 
 
-def _names(application: Application, files: PresetFiles) -> tuple[str, ...]:
+def set_names(application: Application, files: PresetFiles) -> tuple[str, ...]:
     """List the names that `threefold init` can give to the set for these files of an application.
 
     The last one is the short name, without the database's name.

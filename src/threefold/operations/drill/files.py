@@ -15,8 +15,10 @@ from typing import Final
 from threefold.engine.files.doubts import gap_notes
 from threefold.engine.files.holes import FileNamer, space_of
 from threefold.engine.files.referenced_set import ReferencedSet
-from threefold.engine.files.references import Folder, check_references
+from threefold.engine.files.references import Findings, Folder, check_references
 from threefold.engine.files.restore import restore_files
+from threefold.engine.files.row_databases import has_tables
+from threefold.engine.health.database_pattern import is_pattern, prefix_of
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.words import plural, size
 from threefold.operations.drill.copy import Copy
@@ -106,21 +108,23 @@ class DrilledFiles:
     async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:
         """Check a set's recovered files against the rows of the copy that refer to them.
 
-        Returns None for a single file without a query, such as a key: no row refers to it. Raises BadInput.
+        Returns None for keys, code or a single file without a query: no row refers to them. Raises BadInput.
         """
         name, target = f"References of the set {each.name}", self.folder / each.name
         if each.references is None or each.database is None:
-            return None if target.is_file() else Check(name, None, "the set has no `references` in [[files]]")
-        if each.database not in copy.databases:
-            raise BadInput(
-                f"the copy has no database {each.database}, in which the query of {each.name} runs",
-                hint=f"correct `database` in [[files]]; the copy has {', '.join(copy.databases)}",
-            )
+            needs_query = each.may_have_rows and not target.is_file()
+            return Check(name, None, "the set has no `references` in [[files]]") if needs_query else None
+        databases = await _databases_of(each, copy)
         self.log.step("check-files", f"comparing the files of {each.name} with their rows", unit="files")
-        async with copy.session(each.database) as connection:
-            await connection.execute(_SEARCH_PATH)
-            folder = Folder(target, each.source)
-            found = await check_references(connection, each.name, each.references, folder, advance=self.log.advance)
+        found, folder = Findings(), Folder(target, each.source)
+        for database in databases:
+            async with copy.session(database) as connection:
+                await connection.execute(_SEARCH_PATH)
+                prefix = prefix_of(each.database, database)
+                own = await check_references(
+                    connection, each.name, each.references, folder, advance=self.log.advance, prefix=prefix
+                )
+            found.include(own)
         self.unmatched += [f"{each.name}/{example}" for example in found.examples]
         result = self.results[each.name] = replace(
             self.results[each.name],
@@ -130,7 +134,23 @@ class DrilledFiles:
             faults={fault.name.lower(): number for fault, number in found.faults.items()},
         )
         proves_nothing = result.files and not found.references
-        return Check(name, None if proves_nothing else not found.faults, found.summary)
+        where = f"in {', '.join(databases)}, " if is_pattern(each.database) else ""
+        return Check(name, None if proves_nothing else not found.faults, where + found.summary)
+
+
+async def _databases_of(files: ReferencedSet, copy: Copy) -> list[str]:
+    """List the copy's databases in which the set's query runs. Raises BadInput if there is none."""
+    found = []
+    for database in filter(files.belongs_to, copy.databases):
+        async with copy.session(database) as connection:
+            if not is_pattern(files.database) or await has_tables(connection, files.references or ""):
+                found.append(database)
+    if not found:
+        raise BadInput(
+            f"the copy has no database {files.database}, in which the query of {files.name} runs",
+            hint=f"correct `database` in [[files]]; the copy has {', '.join(copy.databases)}",
+        )
+    return found
 
 
 class _Unrecorded:

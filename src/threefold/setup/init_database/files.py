@@ -10,16 +10,19 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
 from threefold.assembly.settings.files import FileSet
 from threefold.engine.files.references import Reference
 from threefold.engine.health.acceptance import quoted
+from threefold.engine.health.application_folders import folders_in_use, has_sign, path_within, places_of
 from threefold.engine.health.applications import Application, PresetFiles
+from threefold.engine.health.database_pattern import EVERY_DATABASE, excluded_in_each, prefix_of
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
 from threefold.setup.init_database import samples
@@ -50,6 +53,13 @@ class Part:
     follow: tuple[str, ...] = ()
     links_out: list[str] = field(default_factory=list)  # the other links that lead out of the folder
     elsewhere: dict[str, int] = field(default_factory=dict)  # the rows whose files are in no folder, by place
+    every_database: bool = False  # ``path`` has a folder for each database of the application
+
+    @property
+    def exclude(self) -> tuple[str, ...]:
+        """Return the preset's patterns of unprotected paths, relative to ``path``."""
+        own = self.preset.exclude if self.preset else ()
+        return tuple(excluded_in_each(own) if self.every_database else own)
 
     @property
     def title(self) -> str:
@@ -106,10 +116,10 @@ class Part:
 
     @property
     def table(self) -> FileSet:
-        query = {"database": self.database, "references": self.references} if self.references else {}
-        exclude = {"exclude": self.preset.exclude} if self.preset and self.preset.exclude else {}
+        database = EVERY_DATABASE if self.every_database else self.database
+        query = {"database": database, "references": self.references} if self.references else {}
         return FileSet.model_validate(
-            {"name": self.name, "path": str(self.path), "follow": self.follow, **exclude, **query}
+            {"name": self.name, "path": str(self.path), "follow": self.follow, "exclude": self.exclude, **query}
         )
 
 
@@ -131,22 +141,85 @@ class FileChoice:
         Raises BadInput for a value of ``given`` that cannot be protected.
         """
         for number, application in enumerate(applications):
-            for preset in application.files:
+            is_further = any(each.preset == application.preset for each in applications[:number])
+            shares_keys = is_further and any(each.per_database for each in application.files)
+            for preset in (each for each in application.files if not (shares_keys and each.keys)):
                 name = self._unique(f"{preset.name}-{application.database}" if number else preset.name)
                 self.parts.append(Part(name, application.database, application, preset, references=preset.references))
                 self._sample(self.parts[-1])
                 self._count_elsewhere(self.parts[-1], preset)
         for text in sorted(given, key=lambda each: not _split(each)[0]):  # those with a name first
             self._add(text)
-        for part in self.parts:
-            if part.preset and part.path is None and (self.dialogue.interactive or not given):
-                self._propose(part, part.preset)
+        for part in list(self.parts):
+            self._complete(part, may_guess=self.dialogue.interactive or not given)
         if not applications and not given:
             self._ask_for_others()
         for part in self.parts:
             if part.path is not None and part.path.is_dir():
                 self._prove(part, Lookup(part.path, self.own))
         return self.parts
+
+    @property
+    def _paths(self) -> list[Path]:
+        """Return the paths that are chosen so far."""
+        return [each.path for each in self.parts if each.path]
+
+    def _complete(self, part: Part, *, may_guess: bool) -> None:
+        """Find the path of a preset's part, or drop the part if a set for all databases has its folder.
+
+        Without ``may_guess``, only a folder whose content proves that it is the application's is taken.
+        """
+        if part.application is None or part.preset is None:
+            return
+        if part.preset.sign and part.preset.keys:
+            self._add_folders_in_use(part, part.application, part.preset)
+        elif shared := self._shared_with(part):
+            shared.elsewhere = dict(Counter(shared.elsewhere) + Counter(part.elsewhere))
+            self.parts.remove(part)
+        elif part.path is None and (may_guess or (part.preset.per_database and part.sample)):
+            self._propose(part, part.application, part.preset)
+            self._widen(part)
+
+    def _shared_with(self, part: Part) -> Part | None:
+        """Find another part whose path has the folder of this part's database."""
+        shared = next((each for each in self.parts if each.every_database and each is not part), None)
+        if not (shared and shared.path and part.preset and part.preset.per_database):
+            return None
+        own = shared.path / part.database
+        return shared if own.is_dir() and part.path in {None, own} else None
+
+    def _widen(self, part: Part) -> None:
+        """Let a part cover the folders of all databases, so that later ones are protected too.
+
+        Only one part can do that. The databases of a second installation keep their own sets.
+        """
+        if not (part.path and part.preset and part.preset.per_database):
+            return
+        is_taken = any(each.every_database for each in self.parts)
+        if (part.path / part.database).is_dir():
+            part.every_database |= not is_taken
+            part.path = part.path if part.every_database else part.path / part.database
+        elif not is_taken and part.path.parts[-2:] == (part.preset.name, part.database):
+            with suppress(BadInput):  # `threefold status` then says what the set lacks
+                part.path = self._checked(str(part.path.parent))
+                part.every_database = True
+        if part.every_database and part.sample and not is_taken:
+            part.sample = [each.below(prefix_of(EVERY_DATABASE, part.database)) for each in part.sample]
+
+    def _add_folders_in_use(self, part: Part, application: Application, preset: PresetFiles) -> None:
+        """Give a part to each folder of this kind that the application uses, such as its folders of add-ons."""
+        for folder in folders_in_use(application, preset, self._paths):
+            if not any(path_within(folder, each) for each in self._paths):
+                with suppress(BadInput):  # `threefold status` names the folder
+                    path = self._checked(str(folder))
+                    self._free(part).path = path
+
+    def _free(self, part: Part) -> Part:
+        """Return the part if it has no path yet, and otherwise a new one of the same kind."""
+        if part.path is None:
+            return part
+        self.parts.append(replace(part, name=self._unique(part.name), path=None))
+        return self.parts[-1]
 
     def _unique(self, text: str) -> str:
         base, taken = name_from(text, "files"), {each.name for each in self.parts}
@@ -161,12 +234,17 @@ class FileChoice:
         elif part.path is not None:
             raise BadInput(f"--files has the name {name} twice", hint="give each path its own name")
         part.path = path
+        self._widen(part)
 
     def _part_for(self, path: Path) -> Part | None:
         """The part whose usual place it is. Otherwise a folder holds attachments, and a single file holds keys."""
+        if signed := [each for each in self.parts if each.preset and each.preset.keys and has_sign(path, each.preset)]:
+            return self._free(signed[0])
         free = [(each, each.preset) for each in self.parts if each.path is None and each.preset]
         usual = [part for part, preset in free if str(path) in preset.paths]
-        alike = [part for part, preset in free if preset.keys != path.is_dir()]
+        usual += [part for part, preset in free if preset.per_database and _is_for_database(path, part.database)]
+        alike = [part for part, preset in free if preset.keys != path.is_dir() and not (preset.keys and preset.sign)]
+        alike = [part for part in alike if not self._shared_with(part)]
         matching = [part for part in alike if Lookup(path, self.own).count_present(part.sample or [])]
         return next(iter(usual + matching + alike), None)
 
@@ -190,8 +268,9 @@ class FileChoice:
             raise BadInput(f"{path} overlaps {other}", hint="keep Threefold's folders apart from the application's")
         return path
 
-    def _propose(self, part: Part, preset: PresetFiles) -> None:
-        part.path = next(filter(None, (self._if_plausible(part, each) for each in preset.paths)), None)
+    def _propose(self, part: Part, application: Application, preset: PresetFiles) -> None:
+        places = places_of(application, preset, self._paths)
+        part.path = next(filter(None, (self._if_plausible(part, str(each)) for each in places)), None)
         if not self.dialogue.interactive or (part.path is None and not part.is_missing):
             return
         self.dialogue.say(f"{part.title}: {preset.where}")
@@ -236,7 +315,7 @@ class FileChoice:
 
     def _prove(self, part: Part, lookup: Lookup) -> None:
         """Compare the rows with the folder, and choose the links to follow."""
-        exclude = tuple(part.preset.exclude) if part.preset else ()
+        exclude = part.exclude
         if part.has_rows and not part.finding:
             found = "" if part.references else self._find_columns(part, lookup)
             self._sample_behind(part, lookup.survey(exclude).links_out[:MAX_FOLLOWED])
@@ -255,8 +334,10 @@ class FileChoice:
         """Add rows whose files are behind these links, because the sample may have none of them."""
         if part.sample and links and (dsn := self.login.reader):
             with suppress(ThreefoldError):  # then these links have a warning
-                more = asyncio.run(samples.references(dsn, part.database, part.name, part.references, links))
-                part.sample = list(dict.fromkeys([*part.sample, *more]))
+                prefix = prefix_of(part.table.database, part.database)
+                own = [each.removeprefix(prefix) for each in links]
+                more = asyncio.run(samples.references(dsn, part.database, part.name, part.references, own))
+                part.sample = list(dict.fromkeys([*part.sample, *(each.below(prefix) for each in more)]))
 
     def _compare(self, part: Part, lookup: Lookup) -> str:
         if not part.sample:
@@ -290,6 +371,11 @@ class FileChoice:
         if not part.references:
             return "found no column that names its files, so drills cannot check them"
         return f"its files are named in {', '.join(f'{table}.{column}' for table, column in columns)}"
+
+
+def _is_for_database(path: Path, database: str) -> bool:
+    """Decide whether a path is a folder with the database's name, or has one."""
+    return (path if path.name == database else path / database).is_dir()
 
 
 def _split(text: str) -> tuple[str, str]:

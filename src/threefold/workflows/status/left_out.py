@@ -12,6 +12,7 @@ from threefold.engine.check.applications import written_after_row
 from threefold.engine.health.applications import Application
 from threefold.engine.health.left_out import NOT_RECOGNISED, Coverage, LeftOut, RowsElsewhere
 from threefold.engine.health.recognition import recognise
+from threefold.engine.health.uncovered import find_uncovered
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.operations.status.recent import RecentAnswers
@@ -60,5 +61,7 @@ async def _look(coverage: Coverage, dsn: str, clock: Clock) -> ApplicationsSeen:
     for text, error in coverage.not_counted(counted):
         notes.append(f"{text}; {_MORE_TIME if isinstance(error, Unavailable) else error.hint}")
     notes += [each.text for each in written_after_row(found.applications)] if coverage.sets else []
-    gaps = (*coverage.missing_keys(found.applications), *coverage.files_elsewhere(counted))
+    uncovered = await find_uncovered(coverage, found.applications)
+    notes += [f"{each.text}; {each.remedy}" for each in uncovered.notes]
+    gaps = (*uncovered.gaps, *coverage.missing_keys(found.applications), *coverage.files_elsewhere(counted))
     return ApplicationsSeen(found.applications, gaps, tuple(notes))

@@ -15,11 +15,13 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from threefold.engine.files.browse import entries
 from threefold.engine.files.folder import followed_folders
 from threefold.engine.files.in_place import live_root, version_at, with_folders
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.files.references import Fault, Folder, Reference
 from threefold.engine.files.restore import restore_files
+from threefold.engine.health.database_pattern import is_pattern
 from threefold.engine.undo.results import FileRow, FilesReport, FileState
 from threefold.engine.undo.write.returned_files import Returned
 from threefold.kernel.errors import NotFound, ThreefoldError
@@ -54,7 +56,9 @@ class GoneFiles:
     def notes(self) -> list[str]:
         """Return a note on the sets that cannot be checked without `references`, for a write that inserts rows."""
         unchecked = [
-            each.name for each in self.sets if not (each.references or any(map(os.path.isfile, each.paths[:1])))
+            each.name
+            for each in self.sets
+            if each.may_have_rows and not (each.references or any(map(os.path.isfile, each.paths[:1])))
         ]
         listed = ", ".join(unchecked)
         if not listed:
@@ -106,7 +110,10 @@ class GoneFiles:
                 return
             moment, versions = catalogue.moment_at(self.at), dict[bytes, Version]()
             for reference in gone:
-                if needed := await _versions_for(catalogue, moment, folder, reference):
+                needed = await _versions_for(catalogue, moment, folder, reference)
+                if not needed and is_pattern(files.database):
+                    needed = await _from_other_database(catalogue, moment, folder, reference)
+                if needed:
                     versions |= needed
                     states[reference] = FileState.RESTORABLE
             if not (restore and versions):
@@ -144,6 +151,23 @@ async def _versions_for(
         path = folder.resolve(os.path.join(os.path.dirname(path), version.target))  # noqa: PTH118, PTH120 - bytes
         if path is None or await asyncio.to_thread(os.path.lexists, folder.root / os.fsdecode(path)):
             return found
+    return {}
+
+
+async def _from_other_database(
+    catalogue: Catalogue, moment: Moment, folder: Folder, reference: Reference
+) -> dict[bytes, Version]:
+    """Look for a gone file in the folders of the set's other databases, because its database may have been renamed.
+
+    Only a row's checksum can prove that it is the same file. The result is as that of `_versions_for`.
+    """
+    if reference.digest is None or not (path := folder.resolve(reference.path)):
+        return {}
+    inner = path.partition(b"/")[2]
+    for other in list(entries(catalogue, b"", None, max_paths=1)):
+        version = await _version_for(catalogue, moment, other.path + b"/" + inner, reference)
+        if version and version.kind is Kind.FILE:
+            return {path: version._replace(path=path)}
     return {}
 
 

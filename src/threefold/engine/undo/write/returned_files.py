@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.files.references import Reference, batches, normalised, read_only
+from threefold.engine.files.row_databases import has_tables
+from threefold.engine.health.database_pattern import is_pattern, prefix_of
 from threefold.engine.undo.session import Session
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 
@@ -24,6 +26,7 @@ class Returned:
 
     files: ReferencedSet
     table: str
+    prefix: bytes = b""  # the folder of the database in the set
     query: str = ""
     references: list[Reference] = field(default_factory=list)
     error: ThreefoldError | None = None
@@ -46,7 +49,7 @@ class Returned:
         try:
             async with read_only(session.connection, self.files.name):
                 async for batch in batches(session.connection, f"{self.query} EXCEPT TABLE {self.table} ORDER BY 1"):
-                    self.references += batch
+                    self.references += [each.below(self.prefix) for each in batch]
         except (BadInput, Unavailable) as error:
             self.error = error
 
@@ -56,9 +59,19 @@ async def references_before(session: Session, sets: Sequence[ReferencedSet]) -> 
 
     Call it before the write locks a row. It omits sets without a reference query, and those of other databases.
     """
-    database = await session.value("SELECT current_database()") if sets else None
-    own = (each for each in sets if each.references and each.database == database)
-    found = [Returned(each, f"pg_temp.threefold_references_{number}") for number, each in enumerate(own)]
+    database = await session.value("SELECT current_database()") if sets else ""
+    own = [each for each in sets if await _has_rows_in(session, database, each)]
+    found = [
+        Returned(each, f"pg_temp.threefold_references_{number}", prefix_of(each.database, database))
+        for number, each in enumerate(own)
+    ]
     for each in found:
         await each.read_before(session)
     return found
+
+
+async def _has_rows_in(session: Session, database: str, files: ReferencedSet) -> bool:
+    """Decide whether the set's reference query runs in the session's database."""
+    if not (files.references and files.belongs_to(database)):
+        return False
+    return not is_pattern(files.database) or await has_tables(session.connection, files.references)
