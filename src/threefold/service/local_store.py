@@ -26,13 +26,9 @@ def serve(name: str, config: Path) -> None:
             f"{disk} is missing or empty",
             hint=f"if the store has lost its disk: threefold up {shlex.quote(str(home.folder))} --new-store {name}",
         )
-    keys = {
-        "THREEFOLD_STORAGE_ACCESS_KEY_ID": home.settings.secret(store.access_key_id or ""),
-        "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": home.settings.secret(store.secret_access_key or ""),
-    }
     options = ("--data", str(disk), "--listen", home.address(store))
     command = python_command("threefold", "storage", "serve", *options, flags=["-P"])
-    os.execve(command[0], command, os.environ | keys)  # noqa: S606 - our own command
+    os.execve(command[0], command, os.environ | home.server_keys(store))  # noqa: S606 - our own command
 
 
 if __name__ == "__main__":

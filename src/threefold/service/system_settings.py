@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -14,15 +13,10 @@ from typing import Any, Final
 from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
 from threefold.assembly.settings.system_files import is_crm_only, load_system
-from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.variables_file import LOADED_FILE, read_variables
 
 VARIABLES_FILE: Final = "THREEFOLD_VARIABLES_FILE"
-# An assignment as systemd reads it: a value in quotes may have several lines, and there is no "export".
-_ASSIGNMENT: Final = re.compile(
-    r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:'([^']*)'|"((?:\\.|[^"\\])*)"|((?:\\.|[^\\\n])*?))[ \t\r]*$""",
-    re.MULTILINE | re.DOTALL | re.ASCII,
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,24 +79,13 @@ def read_folder(folder: Path) -> SystemSettings:
     return SystemSettings(settings.system.name, file, settings, variables, in_folder=True)
 
 
-def read_variables(file: Path) -> dict[str, str]:
-    """The assignments of an ``EnvironmentFile``; none if it does not exist. Backslashes are kept."""
-    if not os.path.lexists(file):
-        return {}
-    text = secret_file.read(file, hint="run the command as root").decode(errors="replace")
-    if "\0" in text or "\ufffd" in text:
-        raise BadInput(f"{file} is not UTF-8", hint="save it as UTF-8: systemd reads no other encoding")
-    if text.startswith("\ufeff") and _ASSIGNMENT.match(text[1:].partition("\n")[0]):
-        raise BadInput(f"{file} starts with a byte order mark", hint="save it as UTF-8 without BOM")
-    return {name: "".join(value) for name, *value in _ASSIGNMENT.findall(text)}
-
-
 def load_variables() -> None:
     """Add the variables of the file that the unit names to this process, as ``EnvironmentFile`` would.
 
     The units of a folder do not use that setting: its owner can write the file, and their restart steps run as root.
     """
     if file := os.environ.pop(VARIABLES_FILE, ""):
+        os.environ[LOADED_FILE] = file
         try:
             os.environ.update(read_variables(Path(file)))
         except ThreefoldError as error:  # the guard, for one, may not need them

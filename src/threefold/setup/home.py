@@ -195,6 +195,16 @@ class Home:
     def pid_file(self, name: str) -> Path:
         return self.folder / "run" / f"{name}.pid"
 
+    def server_keys(self, store: Store) -> dict[str, str]:
+        """Return the variables that give the server of a local store its key, and let it follow the key's files."""
+        variables = {}
+        for part, given in (("ACCESS_KEY_ID", store.access_key_id), ("SECRET_ACCESS_KEY", store.secret_access_key)):
+            variables[f"THREEFOLD_STORAGE_{part}"] = self.settings.secret(given or "")
+            if given and given.startswith("file:"):
+                file = self.settings.path(Path(given.removeprefix("file:")))
+                variables[f"THREEFOLD_STORAGE_{part}_FILE"] = str(file.absolute())
+        return variables
+
     def note_process(self, name: str, pid: int) -> None:
         """Write the process id to run/, for users, scripts and `threefold down`."""
         file = self.pid_file(name)

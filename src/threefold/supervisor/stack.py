@@ -161,11 +161,7 @@ class Stack:
         address = self.home.address(store)
         refuse_if_in_use(address, store.name)
         arguments = ["storage", "serve", "--data", str(self.home.storage(store.name)), "--listen", address]
-        keys = {
-            "THREEFOLD_STORAGE_ACCESS_KEY_ID": self.home.settings.secret(store.access_key_id or ""),
-            "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": self.home.settings.secret(store.secret_access_key or ""),
-        }
-        child = await self._start(store.name, arguments, keys)
+        child = await self._start(store.name, arguments, self.home.server_keys(store))
         await wait_until_ready(accepts_connections(address), child, f"it served {address}")
 
     async def recover_primary(self, requested: bool, note: Callable[[str], None]) -> None:

@@ -79,13 +79,13 @@ def main() -> None:
     spec = json.loads(sys.argv[1])
     data_dir = Path(spec.pop("data_dir"))
     bucket = spec.pop("bucket")
-    tls = {name: Path(spec.pop(name)) for name in ("tls_cert", "tls_key") if name in spec}
+    files = {name: Path(spec.pop(name)) for name in ("tls_cert", "tls_key", "credentials_file") if name in spec}
     app = AppOptions(**{name: spec.pop(name) for name in ("object_bytes_max", "memory_bytes_max") if name in spec})
     engine = EngineOptions(**({"journal_file_bytes": 1 << 20, "inline_bytes_max": 64 << 10} | spec))
     try:
         if bucket:
             create_bucket(data_dir, bucket, options=engine)
-        config = ServeConfig(data_dir, port=0, engine=engine, app=app, **tls)
+        config = ServeConfig(data_dir, port=0, engine=engine, app=app, **files)
         serve(config, on_ready=lambda _host, port: print(port, flush=True))
     except ThreefoldError as error:
         print(f"{type(error).__name__}: {error}", file=sys.stderr)

@@ -15,7 +15,13 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.bootstrap.keys import load_keyring
-from threefold.assembly.bootstrap.no_credentials import StoreWithoutCredentials, how_to_give, lacks_credentials
+from threefold.assembly.bootstrap.no_credentials import (
+    StoreWithoutCredentials,
+    how_to_give,
+    key_variables,
+    lacks_credentials,
+    missing_identity,
+)
 from threefold.assembly.settings.sections import Settings, Site, Store
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
@@ -26,7 +32,9 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.features import FeatureGate
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.variables_file import refresh_variables
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.upgrade.registration import registered
@@ -38,6 +46,7 @@ from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, StoreReplacedError
 from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.locking import LockingStore
+from threefold.storage.stores.new_keys import KeyFollower
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.opening import StoreConfig, open_store, shares_objects
 from threefold.storage.stores.store import ObjectStore
@@ -146,7 +155,7 @@ def named_stores(settings: Settings) -> ConfiguredStores:
 
 @asynccontextmanager
 async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, ObservedStore], HealthBook, Clock]]:
-    """Open every store in the settings; close them on exit."""
+    """Open every store in the settings, and follow changes of their keys; close them on exit."""
     configs = store_configs(settings)
     clock = SystemClock()
     health = HealthBook(config.name for config in configs)
@@ -154,11 +163,28 @@ async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, Ob
         config.name: ObservedStore(_locking(settings, open_configured(settings, config), clock), clock, health)
         for config in configs
     }
+    followers = [_key_follower(settings, stores[config.name], config, clock) for config in configs]
+    following = [asyncio.create_task(each.run()) for each in followers]
     try:
         yield stores, health, clock
     finally:
+        await cancel_and_wait(*following)
         for store in stores.values():
             await store.close()
+
+
+def _key_follower(settings: Settings, opened: ObservedStore, config: StoreConfig, clock: Clock) -> KeyFollower:
+    """Create what gives the opened store its new keys."""
+    store = next(each for each in settings.store if each.name == config.name)
+
+    def read_config() -> StoreConfig:
+        refresh_variables(key_variables(store.url, store.access_key_id, store.secret_access_key))
+        return _config_of(settings, store)
+
+    def open_client(new: StoreConfig) -> ObjectStore:
+        return _locking(settings, open_configured(settings, new), clock)
+
+    return KeyFollower(opened, config, read_config, open_client, clock, log_event)
 
 
 def open_configured(settings: Settings, config: StoreConfig) -> ObjectStore:
@@ -166,6 +192,8 @@ def open_configured(settings: Settings, config: StoreConfig) -> ObjectStore:
     store = next(each for each in settings.store if each.name == config.name)
     if lacks_credentials(settings, store):
         return StoreWithoutCredentials(store.name, f"give them: {how_to_give(settings, store)}")
+    if hint := missing_identity(config):
+        return StoreWithoutCredentials(store.name, hint)
     return open_store(config)
 
 
@@ -177,22 +205,7 @@ def _locking(settings: Settings, store: ObjectStore, clock: Clock) -> ObjectStor
 
 def store_configs(settings: Settings) -> list[StoreConfig]:
     """The configuration of every store. Raises BadInput where two stores have the same location."""
-    configs = [
-        StoreConfig(
-            name=store.name,
-            # The system's name is part of the path, so that several CRMs can share three buckets.
-            url=f"{store.url.rstrip('/')}/{settings.system.name}",
-            endpoint=store.endpoint,
-            access_key_id=_credential(settings, store, store.access_key_id),
-            secret_access_key=_credential(settings, store, store.secret_access_key),
-            region=store.region,
-            ca_file=settings.path(store.ca_file) if store.ca_file else None,
-            provider=store.provider,
-            allow_http=store.allow_http,
-            lock_mode=settings.locks.mode.upper(),
-        )
-        for store in settings.store
-    ]
+    configs = [_config_of(settings, store) for store in settings.store]
     for one, other in combinations(configs, 2):
         if shares_objects(one, other):
             raise BadInput(
@@ -200,6 +213,23 @@ def store_configs(settings: Settings) -> list[StoreConfig]:
                 hint="give each store its own bucket, preferably at another provider",
             )
     return configs
+
+
+def _config_of(settings: Settings, store: Store) -> StoreConfig:
+    """Read the store's key, and return its configuration. Raises BadInput, Refused."""
+    return StoreConfig(
+        name=store.name,
+        # The system's name is part of the path, so that several CRMs can share three buckets.
+        url=f"{store.url.rstrip('/')}/{settings.system.name}",
+        endpoint=store.endpoint,
+        access_key_id=_credential(settings, store, store.access_key_id),
+        secret_access_key=_credential(settings, store, store.secret_access_key),
+        region=store.region,
+        ca_file=settings.path(store.ca_file) if store.ca_file else None,
+        provider=store.provider,
+        allow_http=store.allow_http,
+        lock_mode=settings.locks.mode.upper(),
+    )
 
 
 def _credential(settings: Settings, store: Store, reference: str | None) -> str | None:

@@ -14,13 +14,14 @@ from threefold.assembly.bootstrap.file_paths import path_at
 from threefold.assembly.bootstrap.files_bucket import open_bucket
 from threefold.assembly.bootstrap.files_primary import primary_finder
 from threefold.assembly.bootstrap.files_rows import row_source
-from threefold.assembly.bootstrap.files_secrets import all_excluded, store_keys, withheld
+from threefold.assembly.bootstrap.files_secrets import KnownStoreKeys, all_excluded, withheld
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.agent import Agent, Where
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.hold import check_hold, hold_file
 from threefold.engine.files.observer import ProtectedSet
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.report import log_event
 from threefold.postgres.replication.connection import ReplicationLink
@@ -96,7 +97,8 @@ def _protected(parts: Components, each: FileSet, roots: Mapping[str, Path], *, s
     if present := [path for path in secret if os.path.lexists(root / path)]:
         log_event("left out, because no store may have a store's key", set=each.name, paths=", ".join(present))
     exclude = all_excluded(settings, each, root)
-    keys, others = store_keys(settings), [path for name, path in roots.items() if name != each.name]
+    keys = KnownStoreKeys(settings, SystemClock())
+    others = [path for name, path in roots.items() if name != each.name]
     folder = Folder(
         root, exclude, withheld=secret, store_keys=keys, owners=each.owners, follow=each.follow, others=others
     )

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from threefold.assembly.bootstrap.components import store_configs
+from threefold.assembly.bootstrap.no_credentials import key_variables
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.bucket import Bucket
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.variables_file import refresh_variables
 from threefold.storage.stores.address import StoreConfig, shares_objects
 
 _RETRIES: Final = 3
@@ -16,7 +20,25 @@ _RETRIES: Final = 3
 
 def open_bucket(settings: Settings, files: FileSet) -> Bucket:
     """Does not connect. Raises BadInput."""
-    config = StoreConfig(
+    config = _read_config(settings, files)
+    try:
+        bucket = Bucket(config, files.exclude, partial(_read_config, settings, files))
+    except BadInput as error:
+        raise BadInput(f"invalid bucket in [[files]]: {error.message}", hint=error.hint) from None
+    for store in store_configs(settings):
+        if shares_objects(config, store):
+            raise BadInput(
+                f"the set {files.name} overlaps store {store.name}, so the agent would store its own copies",
+                hint="name only the application's prefix in `path`, or give the store another bucket",
+            )
+    return bucket
+
+
+def _read_config(settings: Settings, files: FileSet) -> StoreConfig:
+    """Read the bucket's present key, and return its configuration. Raises BadInput, Refused."""
+    with suppress(ThreefoldError):  # the variables keep their values
+        refresh_variables(key_variables(files.path, files.access_key_id, files.secret_access_key))
+    return StoreConfig(
         name=files.name,
         url=files.path,
         endpoint=files.endpoint,
@@ -27,14 +49,3 @@ def open_bucket(settings: Settings, files: FileSet) -> Bucket:
         allow_http=files.allow_http,
         retries=_RETRIES,
     )
-    try:
-        bucket = Bucket(config, files.exclude)
-    except BadInput as error:
-        raise BadInput(f"invalid bucket in [[files]]: {error.message}", hint=error.hint) from None
-    for store in store_configs(settings):
-        if shares_objects(config, store):
-            raise BadInput(
-                f"the set {files.name} overlaps store {store.name}, so the agent would store its own copies",
-                hint="name only the application's prefix in `path`, or give the store another bucket",
-            )
-    return bucket

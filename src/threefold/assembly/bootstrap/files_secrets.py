@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -15,7 +15,9 @@ from typing import Final
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.source import excluding
+from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.storage.stores.environment import GOOGLE_KEY_FILES
 
 _KEY_OF_INIT: Final = "file:keys/master.key"
 _SECRET_FOLDERS: Final = ("secrets", "keys", "storage")
@@ -25,7 +27,7 @@ _KEY_VARIABLES: Final = {
     "s3": ("AWS_SECRET_ACCESS_KEY",),
     "az": ("AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY"),
 }
-_FILE_VARIABLES: Final = ("GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT")
+_KEYS_VALID_S: Final = 0.1
 _MIN_KEY_BYTES: Final = 16  # a shorter key can be part of any text
 
 
@@ -57,6 +59,29 @@ def store_keys(settings: Settings) -> dict[bytes, str]:
     return found
 
 
+class KnownStoreKeys(Mapping[bytes, str]):
+    """All `store_keys` since this process began, so that a key is also recognised after a rotation."""
+
+    def __init__(self, settings: Settings, clock: Clock) -> None:
+        self._settings = settings
+        self._clock = clock
+        self._keys = store_keys(settings)
+        self._read_at = clock.monotonic()
+
+    def __iter__(self) -> Iterator[bytes]:
+        if self._clock.monotonic() - self._read_at >= _KEYS_VALID_S:
+            self._read_at = self._clock.monotonic()
+            present = store_keys(self._settings)
+            self._keys.update(present)
+        return iter(list(self._keys))  # a copy, because several threads read files
+
+    def __getitem__(self, key: bytes) -> str:
+        return self._keys[key]
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+
 def _own_paths(settings: Settings) -> Iterator[Path]:
     """The files with keys, and the whole folder of the settings if `init` has made it.
 
@@ -70,7 +95,7 @@ def _own_paths(settings: Settings) -> Iterator[Path]:
     if settings.keys.master == _KEY_OF_INIT and all(os.path.lexists(folder / each) for each in _FOLDERS_OF_INIT):
         yield from (folder, *(folder / name for name in _SECRET_FOLDERS))
     if any(store.secret_access_key is None and store.url.startswith("gs:") for store in settings.store):
-        yield from (Path(os.environ[each]).absolute() for each in _FILE_VARIABLES if os.environ.get(each))
+        yield from (Path(os.environ[each]).absolute() for each in GOOGLE_KEY_FILES if os.environ.get(each))
 
 
 def _forms(path: Path) -> set[Path]:

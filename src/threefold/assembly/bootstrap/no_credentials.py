@@ -5,6 +5,7 @@ Such a store gets no request, also none with the machine's own identity. Every a
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,6 +17,8 @@ from urllib.parse import quote
 
 from threefold.assembly.settings.sections import Settings, Store
 from threefold.kernel.errors import ThreefoldError
+from threefold.storage.stores.address import StoreConfig, location_of
+from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY, identity_of
 from threefold.storage.stores.store import Unknown
 
 UNKNOWN_BUCKET: Final = "s3://address-unknown"  # the url of a store that the log of an earlier release does not name
@@ -26,6 +29,28 @@ def lacks_credentials(settings: Settings, store: Store) -> bool:
         reference = store.secret_access_key or ""
         return reference.startswith("file:") and not settings.secret_bytes(reference).strip()
     return False
+
+
+def key_variables(url: str, key_id: str | None, secret: str | None) -> set[str]:
+    """Return the environment variables that can hold the key of a bucket with these settings."""
+    named = {each.removeprefix("env:") for each in (key_id, secret) if each and each.startswith("env:")}
+    return named if secret else named.union(IDENTITY.get(url.partition(":")[0], ()))
+
+
+def missing_identity(config: StoreConfig) -> str:
+    """Return a hint if a client would ask a cloud's metadata service only because its key is missing, or else "".
+
+    That is so in a service that was installed with a key, and for an S3 server outside AWS, which knows no AWS role.
+    """
+    place = location_of(config)
+    if config.secret_access_key is not None or identity_of(place.scheme):
+        return ""
+    if expected := sorted(IDENTITY[place.scheme].intersection(os.environ.get(EXPECTED_IDENTITY, "").split())):
+        return f"write {' and '.join(expected)} into threefold.env, or run `threefold service install` again"
+    is_at_provider = place.host == place.scheme
+    if place.scheme == "s3" and not is_at_provider:
+        return "set access_key_id and secret_access_key in its settings, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    return ""
 
 
 def variables_of(name: str) -> tuple[str, str]:

@@ -12,9 +12,9 @@ from __future__ import annotations
 import errno
 import hashlib
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import obstore
@@ -22,11 +22,12 @@ from obstore.exceptions import BaseError, InvalidPathError
 
 from threefold.engine.files.bucket_listing import FOLDER, Listing, file_stat
 from threefold.engine.files.source import Opened, Stat, excluding
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.storage.files.version import microseconds, shown
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import provider_client
 from threefold.storage.stores.failures import Failure, failure_of
+from threefold.storage.stores.new_keys import Access
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -45,8 +46,15 @@ class Bucket:
     The constructor raises BadInput for invalid settings.
     """
 
-    def __init__(self, config: StoreConfig, exclude: Sequence[str] = ()) -> None:
-        """Create the client for the bucket of ``config``. ``exclude`` has the patterns of paths to leave out."""
+    def __init__(
+        self, config: StoreConfig, exclude: Sequence[str] = (), read_config: Callable[[], StoreConfig] | None = None
+    ) -> None:
+        """Create the client for the bucket of ``config``. ``exclude`` has the patterns of paths to leave out.
+
+        ``read_config`` reads the access key again before each scan.
+        """
+        self._access = Access.of(config)
+        self._read_config = read_config or (lambda: config)
         place = location_of(config)
         self._url = config.url
         self._client = provider_client(config, place)
@@ -90,8 +98,20 @@ class Bucket:
 
     # --- listing ---
 
+    def _follow_key(self) -> None:
+        """Change to a new access key if it can list the bucket. Otherwise the next scan tries it again."""
+        with suppress(ThreefoldError, *_ERRORS):
+            access = Access.of(self._read_config())
+            place = location_of(access.config)
+            if access != self._access and place == location_of(self._access.config):
+                client = provider_client(access.config, place)
+                next(obstore.list(client, self._root.removesuffix("/"), chunk_size=1), None)
+                self._client = client
+                self._access = access
+
     def _scan(self) -> None:
         """List the whole prefix, and replace the previous listing only if that succeeds. Raises Unavailable."""
+        self._follow_key()
         listing = Listing()
         try:
             self._list(b"", listing)

@@ -17,6 +17,7 @@ import signal
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import uvloop
@@ -32,7 +33,6 @@ from threefold.storage.server.engine import Engine, EngineOptions
 from threefold.storage.server.frame_stream import FrameStreams
 from threefold.storage.server.http import HEAD_TIMEOUT_S, Connection, HttpServer
 from threefold.storage.server.metrics import StorageMetrics
-from threefold.storage.server.sigv4 import Credentials
 
 _DRAIN_S = 5.0
 _FAILURE_DRAIN_S = 0.5
@@ -86,15 +86,14 @@ def serve(
     journal lost acknowledged records), Unavailable (the disk failed or the folder was emptied while serving). The
     caller reports the error and exits with its code. Logs go to `logging` (never to stdout).
     """
-    owners = (
-        credentials.from_file(config.credentials_file)
-        if config.credentials_file is not None
-        else credentials.from_environment(os.environ if environment is None else environment)
-    )
+    read_keys = partial(credentials.from_environment, os.environ if environment is None else environment)
+    if config.credentials_file is not None:
+        read_keys = partial(credentials.from_file, config.credentials_file)
+    keys = credentials.AcceptedKeys(read_keys, SystemClock())
     tls = tls_context(config)
     _raise_file_limit()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
-    uvloop.run(_serve(config, owners, tls, clock or SystemClock(), on_ready, publish))
+    uvloop.run(_serve(config, keys, tls, clock or SystemClock(), on_ready, publish))
 
 
 def create_bucket(data_dir: Path, bucket: str, *, options: EngineOptions | None = None) -> bool:
@@ -121,7 +120,7 @@ def create_bucket(data_dir: Path, bucket: str, *, options: EngineOptions | None 
 
 async def _serve(
     config: ServeConfig,
-    owners: Mapping[str, Credentials],
+    keys: credentials.AcceptedKeys,
     tls: ServerCertificate | None,
     clock: Clock,
     on_ready: Callable[[str, int], None],
@@ -129,7 +128,7 @@ async def _serve(
 ) -> None:
     """Open the data folder and serve requests until a signal arrives or the journal fails. Then shut down.
 
-    Raises the journal's failure after the shutdown. ``owners`` has the access keys by their ids.
+    Raises the journal's failure after the shutdown.
     """
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
@@ -139,8 +138,8 @@ async def _serve(
     engine.journal.on_failure = stop.set
     gc.freeze()  # the catalog is long-lived and has no cycles: scanning it repeatedly would delay commits
     gc.set_threshold(_GC_THRESHOLD)
-    app = App(engine, owners, clock, config.app)
-    streams = FrameStreams(engine, owners, clock, config.app.object_bytes_max)
+    app = App(engine, keys.by_id, clock, config.app)
+    streams = FrameStreams(engine, keys.by_id, clock, config.app.object_bytes_max)
     server = HttpServer(app, clock, app.handle_nowait, streams.upgrade, f"{frames.ANNOUNCEMENT}: {frames.PROTOCOL}\r\n")
     try:
         try:
@@ -157,7 +156,7 @@ async def _serve(
             raise BadInput(
                 f"cannot listen on {config.host}:{config.port}: {error.strerror}", hint="choose another --listen"
             ) from None
-        watches = [loop.create_task(each.watch()) for each in (server, tls) if each is not None]
+        watches = [loop.create_task(each.watch()) for each in (server, tls, keys) if each is not None]
         host, port = listener.sockets[0].getsockname()[:2]
         async with publish(StorageMetrics(engine, server), port):
             on_ready(host, port)

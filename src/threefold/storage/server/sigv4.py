@@ -93,9 +93,9 @@ class Verifier:
     """Verifies the signatures of requests with the configured access keys."""
 
     def __init__(self, credentials: Mapping[str, Credentials]) -> None:
-        """Accept signatures of the access keys in ``credentials``, which has each key under its id."""
-        self._credentials = dict(credentials)
-        self._keys: dict[str, bytes] = {}
+        """Accept signatures of the access keys in ``credentials``, which has each key under its id and can change."""
+        self._credentials = credentials
+        self._keys: dict[tuple[str, str], bytes] = {}
         self._terms: dict[str, _Authorization] = {}  # by the Authorization header up to the signature
         self._window: tuple[datetime, str, str] | None = None
 
@@ -159,15 +159,16 @@ class Verifier:
 
         Raises SignatureError for an unknown id.
         """
-        key = self._keys.get(terms.credential)
+        access_key_id, _, scope = terms.credential.partition("/")
+        owner = self._credentials.get(access_key_id)
+        if owner is None:
+            raise SignatureError("InvalidAccessKeyId", "unknown access key id")
+        secret = owner.secret_access_key
+        key = self._keys.get((secret, scope))
         if key is None:
-            access_key_id, *scope = terms.credential.split("/")
-            owner = self._credentials.get(access_key_id)
-            if owner is None:
-                raise SignatureError("InvalidAccessKeyId", "unknown access key id")
             if len(self._keys) >= _KEYS_CACHED:
                 self._keys.clear()
-            key = self._keys[terms.credential] = sigv4.signing_key(owner.secret_access_key, *scope[:3])
+            key = self._keys[secret, scope] = sigv4.signing_key(secret, *scope.split("/")[:3])
         return key
 
 

@@ -27,7 +27,7 @@ from threefold.storage.stores.address import (
     may_speak_http,
     region_of,
 )
-from threefold.storage.stores.environment import IDENTITY, provider_variables
+from threefold.storage.stores.environment import IDENTITY, identity_of, provider_variables
 from threefold.storage.stores.google_credentials import unusable_google_credentials
 from threefold.storage.stores.http_pool import MAX_IDLE_S, ConnectionPool
 from threefold.storage.stores.remote import Clients
@@ -72,7 +72,8 @@ def _once(key: Hashable, create: Callable[[], T]) -> T:
 def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     """Create the network clients of a store, without connecting. Raises BadInput for invalid settings."""
     settings = repr(astuple(replace(config, name="", url=f"{place.scheme}://{place.bucket}")))
-    client = _once((settings, _certificates(config)), partial(provider_client, config, place))
+    identity = identity_of(place.scheme) if config.secret_access_key is None else ()
+    client = _once((settings, identity, _certificates(config)), partial(provider_client, config, place))
     arguments = _direct_arguments(config, place)
     if arguments is None:
         return Clients(client)

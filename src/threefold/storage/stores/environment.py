@@ -15,7 +15,9 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from pathlib import Path
 from typing import Final
 from urllib.request import getproxies, proxy_bypass
 
@@ -37,6 +39,9 @@ IDENTITY: Final = {
     "az": frozenset(f"AZURE_{name}" for name in _AZURE.split()) | {"IDENTITY_ENDPOINT"},
     "gs": frozenset(f"GOOGLE_{name}" for name in _GOOGLE.split()),
 }
+# A unit names here the variables of IDENTITY that it was installed with.
+EXPECTED_IDENTITY: Final = "THREEFOLD_STORE_VARIABLES"
+GOOGLE_KEY_FILES: Final = ("GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH")
 _lock = threading.Lock()
 
 
@@ -62,6 +67,18 @@ def _is_hidden(name: str, allowed: Collection[str], *, proxies: bool) -> bool:
     if name.lower() in _PROXIES:
         return not proxies
     return (name.startswith(_PREFIXES) or name in _OTHERS) and name not in allowed
+
+
+def identity_of(scheme: str) -> tuple[tuple[str, bytes], ...]:
+    """Return the variables from which a client without a secret gets its identity, with a digest of each key."""
+    found = []
+    for name in sorted(IDENTITY[scheme]):
+        if value := os.fsencode(os.environ.get(name, "")):
+            if name in GOOGLE_KEY_FILES:
+                with suppress(OSError):
+                    value = Path(os.environ[name]).read_bytes()
+            found.append((name, sha256(value).digest()))
+    return tuple(found)
 
 
 def uses_proxy(scheme: str, host: str) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final, TypeVar
+from weakref import WeakSet
 
 from threefold.kernel.clock import Clock
 from threefold.storage.stores.health import SMALL, HealthBook, StoreOperation
@@ -58,6 +59,34 @@ class _Request:
     prompt: bool
 
 
+class _MovableStream:
+    """A `CreateStream` that can continue on another client of its store."""
+
+    def __init__(self, stream: CreateStream, listener: StreamListener) -> None:
+        self._stream = stream
+        self._listener = listener
+        self._is_closed = False
+
+    def add(self, token: int, key: str, body: bytes, digest: bytes, now: float) -> bool:
+        """Queue a create on the present stream, and return whether that has taken it."""
+        return self._stream.add(token, key, body, digest, now)
+
+    def flush(self) -> None:
+        """Send the queued creates."""
+        self._stream.flush()
+
+    def close(self) -> None:
+        """End the stream permanently."""
+        self._is_closed = True
+        self._stream.close()
+
+    def move_to(self, store: ObjectStore) -> None:
+        """Continue with a stream of ``store``. Unanswered creates are Unknown, as after a lost connection."""
+        if not self._is_closed:
+            self._stream.close()
+            self._stream = create_stream(store, self._listener) or self._stream
+
+
 class ObservedStore:
     """An ObjectStore that passes every request to ``store``, and records its duration, size and failure.
 
@@ -72,6 +101,9 @@ class ObservedStore:
         self._counts: dict[tuple[StoreOperation, str], _Count] = {}
         self._unanswered_since: float | None = None  # start of the current silence, measured by small requests
         self._in_flight = 0
+        self._streams: WeakSet[_MovableStream] = WeakSet()
+        self._earlier: ObjectStore | None = None  # the client before `use`, which may still have requests in flight
+        self.key_trouble = ""  # why the store's present access key is not in use (new_keys.py)
 
     @property
     def name(self) -> str:
@@ -85,6 +117,16 @@ class ObservedStore:
         """
         since = self._unanswered_since
         return since is not None and self._clock.monotonic() - since >= HANGS_S
+
+    async def use(self, store: ObjectStore) -> None:
+        """Send all further requests and streams through ``store``, which is another client of the same bucket."""
+        unused = self._earlier
+        self._earlier = self._store
+        self._store = store
+        for stream in list(self._streams):
+            stream.move_to(store)
+        if unused is not None:
+            await unused.close()
 
     def traffic(self) -> tuple[Traffic, ...]:
         """Return the requests and bytes since the start of the process, by operation and purpose."""
@@ -148,7 +190,12 @@ class ObservedStore:
             """Count the GET request that opens the stream as a read."""
             self._counts.setdefault((StoreOperation.READ, listener.purpose), _Count()).requests += 1
 
-        return create_stream(self._store, replace(listener, measured=measured, requested=requested))
+        measuring = replace(listener, measured=measured, requested=requested)
+        if (stream := create_stream(self._store, measuring)) is None:
+            return None
+        movable = _MovableStream(stream, measuring)
+        self._streams.add(movable)
+        return movable
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         """Create an object with a retention lock until ``until``, and record the request as a create."""
@@ -187,6 +234,8 @@ class ObservedStore:
     async def close(self) -> None:
         """Close the wrapped store."""
         await self._store.close()
+        if self._earlier is not None:
+            await self._earlier.close()
 
     def _asked_at(self, now: float) -> None:
         """Note that a small request was sent at ``now``, and start to measure the store's silence for `hangs`."""
