@@ -60,6 +60,7 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
             oid = await new_tablespace(env.primary, "fast")
             await env.primary.sql("SELECT pg_switch_wal()")  # a later run does not read this segment again
             await fill_table(env.primary, 2000)
+            await env.primary.sql("CREATE UNLOGGED TABLE cache (id serial PRIMARY KEY)")
             expected = await env.primary.sql(COUNT)
             await env.whole()
             protecting.kill()
@@ -94,6 +95,7 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
                 port = int(re.findall(r"listens on port (\d+)", text)[0])
                 await until(lambda: _promoted(port), "promotion")
                 assert await _query(port, COUNT) == expected
+                assert await _query(port, "INSERT INTO cache DEFAULT VALUES RETURNING id") == [(1,)]
                 await _query(port, "INSERT INTO customer (name, note) VALUES ('after', 'the disaster') RETURNING id")
                 assert await _query(port, "SELECT count(*) FROM in_fast") == [(100,)]
                 assert list((ejected / f"recovered-{oid}").glob("PG_*/*/*"))

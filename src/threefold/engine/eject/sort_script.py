@@ -15,6 +15,7 @@ from threefold.kernel.sql_text import plain_literal
 from threefold.postgres import text_indexes
 from threefold.postgres.collations import IN_USE, digests_query
 from threefold.postgres.server.single_user import SESSION
+from threefold.postgres.server.unlogged_sequences import REPAIR_COMMAND
 from threefold.storage.vault.server_record import Collation
 
 SCRIPT: Final = "replay.sh"
@@ -54,6 +55,8 @@ done
 kill -INT "$(head -n 1 "$data/postmaster.pid")"
 wait $! || fail
 rmdir "$socket"
+# PostgreSQL's replay can leave an unlogged sequence without content.
+(cd "$data"; {repair})
 list template1 || list postgres || fail
 wrong=
 while IFS= read -r name; do
@@ -89,7 +92,8 @@ def sort_script(recorded: Iterable[Collation]) -> str:
         _rebuild(),
         *text_indexes.record_versions(_CHANGED),
     ]
-    return _SCRIPT.format(script=SCRIPT, sql="\n".join(each.replace("\n", " ") for each in statements))
+    sql = "\n".join(each.replace("\n", " ") for each in statements)
+    return _SCRIPT.format(script=SCRIPT, repair=REPAIR_COMMAND, sql=sql)
 
 
 def _insert(each: Collation) -> str:

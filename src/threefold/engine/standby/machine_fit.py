@@ -9,6 +9,7 @@ The marker keeps, under ``machine``: the first and the newest record of the prim
 
 from __future__ import annotations
 
+import asyncio
 import math
 from dataclasses import replace
 from pathlib import Path
@@ -29,6 +30,7 @@ from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.postgres.conninfo import database_name
+from threefold.postgres.server import unlogged_sequences
 from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord, from_json, to_json
 
@@ -115,10 +117,12 @@ class MachineFit:
                 update_marker(self._data_dir, machine=entry)
 
     async def needs_inspection(self, runner: StandbyRunner) -> bool:
-        """Decide whether the promotion has to check the indexes. True also if that is unknown."""
+        """Decide whether the promotion has to check the indexes or repair sequences. True also if that is unknown."""
         try:
             await self.assess(runner)
-        except ThreefoldError:
+            if await asyncio.to_thread(unlogged_sequences.any_unwritten, self._data_dir):
+                return True
+        except (ThreefoldError, OSError):
             return True
         return not self._saw_databases or bool(_entry(self._data_dir).get("inspect", True))
 
@@ -147,6 +151,8 @@ class MachineFit:
                 await runner.launch(write=False)
                 if (self._data_dir / "standby.signal").exists():
                     await server.promote(timeout=math.inf)
+            with disk_errors(self._data_dir):
+                await asyncio.to_thread(unlogged_sequences.repair, self._data_dir)
             try:
                 await indexes.run(server)
             except NotOpened as error:

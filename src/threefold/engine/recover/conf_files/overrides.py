@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import conf_lines, parse
+from threefold.postgres.server.unlogged_sequences import REPAIR_COMMAND
 
 SEVERED: Final = {
     "synchronous_standby_names": "",
@@ -69,13 +70,15 @@ def while_replaying(restore_command: str, raised: Mapping[str, str]) -> dict[str
     by the recovery_end_command. Only the settings in ``raised`` need a restart afterwards, where the final version has
     lower values.
 
-    The command also moves `HISTORY_MARKS` into the new timeline's history file, which is the last one by then.
+    The command also moves `HISTORY_MARKS` into the new timeline's history file, which is the last one by then, and
+    repairs unlogged sequences.
     """
     append = f"cat {HISTORY_MARKS} >> $h && rm {HISTORY_MARKS}"
     mark = f"for h in pg_wal/*.history; do :; done; {append}; sync $h; "
+    repair = REPAIR_COMMAND.replace("%", "%%")
     return {
         "restore_command": restore_command,
-        "recovery_end_command": f"{mark}mv -f {PROMOTED} postgresql.auto.conf; rm -f {REPLAYING}",
+        "recovery_end_command": f"{mark}{repair}; mv -f {PROMOTED} postgresql.auto.conf; rm -f {REPLAYING}",
         "recovery_min_apply_delay": "0",
         "max_standby_archive_delay": "0",  # queries do not hold up the replay
         **raised,

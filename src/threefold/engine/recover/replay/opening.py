@@ -35,6 +35,7 @@ from threefold.engine.recover.wal.feed import WalFeed
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
 from threefold.kernel.progress import Progress
+from threefold.postgres.server import unlogged_sequences
 from threefold.postgres.server.control import read_control
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import ServerRecord
@@ -130,6 +131,8 @@ class Opening:
                 self.replay.destination.withhold()
                 raise error
             mark_history(server, promoted)
+            with disk_errors(server.data_dir):  # in case PostgreSQL could not run its recovery_end_command
+                await asyncio.to_thread(unlogged_sequences.repair, server.data_dir)
             self.files.put_final_files()
             if not is_long:
                 await self.files.put_in_force(server)
