@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.waiting import Polls, until
+from threefold.engine.check.queries import query_primary
+from threefold.engine.check.sessions import session_findings
 from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.engine.files.row_queries import on_primary
 from threefold.engine.guard.primary import Session
@@ -44,6 +46,10 @@ async def _as_owner(server: Cluster, statement: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
+async def _findings(dsn: str) -> list[str]:
+    return [each.id for each in session_findings(await query_primary(dsn, "slot"))]
+
+
 def _leader_link(dsn: str) -> closing[PrimaryLink]:
     return closing(PrimaryLink(PrimaryAddress(dsn, "slot"), _CLOCK, "threefold watch"))
 
@@ -51,6 +57,7 @@ def _leader_link(dsn: str) -> closing[PrimaryLink]:
 @pytest.mark.parametrize("closed", ["", "postgres", "postgres, template1"])
 async def test_the_owner_copies_renames_and_drops_between_two_polls(closed: str) -> None:
     async with _shop(closed) as (server, dsn), aclosing(await Session.open(dsn, "slot", "new")) as guard:
+        assert await _findings(dsn) == (["maintenance-database"] if "template1" in closed else [])
         with _leader_link(dsn) as leader:
             for statements in (
                 ["CREATE DATABASE copy TEMPLATE shop"],
@@ -138,11 +145,13 @@ async def test_the_grant_of_an_earlier_build_is_used_and_then_moved_out_of_the_d
         primary = ExistingPrimary(dsn)
         assert (await record_server(dsn)).hba
         assert "permission denied" in restore()
+        assert await _findings(dsn) == ["grant-in-dumps"]
         assert not (await primary.access()).complete
 
         administrator = Administrator(SUPERUSER, _CLOCK, lambda _: None)
         administrator.password = PASSWORD
         await administrator.place_rule_grant(primary)
         assert restore() == ""
+        assert await _findings(dsn) == []
         assert (await primary.access()).complete
         assert (await record_server(dsn)).hba

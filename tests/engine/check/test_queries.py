@@ -21,7 +21,8 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         await primary.sql("GRANT pg_monitor TO threefold")
         await primary.sql("CREATE ROLE batch")
         await primary.sql("ALTER ROLE batch SET synchronous_commit = off")
-        await primary.sql("ALTER ROLE threefold SET statement_timeout = '10s'")
+        await primary.sql("ALTER ROLE threefold SET statement_timeout = '10s'")  # no reason for a warning
+        await primary.sql("ALTER ROLE threefold SET wal_sender_timeout = '30s'")
         await primary.sql("CREATE DATABASE crm")
         await primary.sql("CREATE UNLOGGED TABLE cache (x int)", dbname="crm")
         await primary.sql("CREATE DATABASE closed")
@@ -33,7 +34,7 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         assert (facts.major, facts.replication, facts.monitor, facts.in_recovery) == (major, True, True, False)
         assert facts.settings["max_slot_wal_keep_size"] == "8192"
         assert "shared_preload_libraries" in facts.settings
-        assert facts.settings["statement_timeout"] == "0"  # the server's value, not the override of this role
+        assert facts.settings["wal_sender_timeout"] == "60000"  # the server's value, not the override of this role
         assert Override(None, "batch", "synchronous_commit", "off") in facts.overrides
         databases = {database.name: database for database in facts.databases}
         assert databases["crm"].unlogged == ("public.cache",)
@@ -47,7 +48,6 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         assert warned == {
             "synchronous_standby_names",
             "synchronous_commit of role batch",
-            "statement_timeout of role threefold",
             "pg_hba.conf",
             "databases",
             "unlogged tables",

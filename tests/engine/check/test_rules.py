@@ -23,11 +23,9 @@ SETTINGS = {
     "server_version": "18.6 (Debian 18.6-1)",
     "server_version_num": "180006",
     "shared_preload_libraries": "pg_stat_statements",
-    "statement_timeout": "0",
     "summarize_wal": "on",
     "synchronous_commit": "on",
     "synchronous_standby_names": "ANY 1 (threefold)",
-    "transaction_timeout": "0",
     "wal_level": "replica",
     "wal_sender_timeout": "60000",
     "wal_summary_keep_time": "14400",
@@ -91,8 +89,6 @@ def test_wal_summaries_are_advised_for_a_large_database_and_for_longer_than_the_
         ("synchronous_standby_names", "", Severity.CRITICAL),
         ("synchronous_standby_names", "ANY 1 (threefold, other)", Severity.CRITICAL),
         ("synchronous_standby_names", "*", Severity.CRITICAL),
-        ("statement_timeout", "30000", Severity.WARNING),
-        ("transaction_timeout", "30000", Severity.WARNING),
     ],
 )
 def test_wrong_settings_are_reported_with_a_remedy(setting: str, value: str, level: Severity) -> None:
@@ -205,8 +201,9 @@ def test_role_and_database_overrides_are_reported_with_their_reset() -> None:
     overrides = (
         Override(None, "batch", "synchronous_commit", "off"),
         Override("crm", None, "synchronous_commit", "remote_apply"),
-        Override("crm", 'o"dd', "statement_timeout", "5s"),
-        Override("crm", None, "transaction_timeout", "0"),
+        Override("crm", 'o"dd', "synchronous_commit", "local"),
+        Override("crm", None, "statement_timeout", "5s"),
+        Override("crm", None, "transaction_timeout", "5s"),
         Override(None, "batch", "work_mem", "1GB"),
         Override(None, "careful", "synchronous_commit", "on"),
     )
@@ -214,9 +211,9 @@ def test_role_and_database_overrides_are_reported_with_their_reset() -> None:
     assert found == {
         "synchronous_commit of role batch": (Severity.WARNING, 'ALTER ROLE "batch" RESET synchronous_commit;'),
         "synchronous_commit of database crm": (Severity.CRITICAL, 'ALTER DATABASE "crm" RESET synchronous_commit;'),
-        'statement_timeout of role o"dd in database crm': (
+        'synchronous_commit of role o"dd in database crm': (
             Severity.WARNING,
-            'ALTER ROLE "o""dd" IN DATABASE "crm" RESET statement_timeout;',
+            'ALTER ROLE "o""dd" IN DATABASE "crm" RESET synchronous_commit;',
         ),
     }
 

@@ -24,9 +24,9 @@ from threefold.engine.health.primary_facts import (
 from threefold.engine.health.recognition import application_in
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
-from threefold.postgres import hosts
+from threefold.postgres import hosts, maintenance
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.postgres.rule_grants import rules_database
+from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database
 from threefold.postgres.sql import Row, SqlLink, read_only_session
 
 __all__ = ["Facts", "judge", "query_primary", "try_replication"]
@@ -67,9 +67,19 @@ async def query_primary(dsn: str, slot: str) -> Facts:
             size_bytes=await _size(sql),
             pooled=sql.pooled,
             reads_rules=await rules_database(dsn, "threefold check") is not None,
+            misplaced_grants=await misplaced_grants(dsn, "threefold check"),
+            has_maintenance_login=await _has_maintenance_login(dsn),
             manager=manager,
             nodes=await query_nodes(dsn) if manager or hosts.has_several(dsn) else (),
         )
+
+
+async def _has_maintenance_login(dsn: str) -> bool:
+    """Try whether our role can log in to a database that no application drops."""
+    for database in (maintenance.DATABASE, maintenance.TEMPLATE):
+        if await admits(dsn, database, "threefold check"):
+            return True
+    return False
 
 
 async def _hidden(dsn: str, seen: list[Row]) -> dict[str, str]:

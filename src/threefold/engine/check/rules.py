@@ -16,10 +16,10 @@ be ``remote_write``, because the write position may then be ahead of the settled
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
 
+from threefold.engine.check.sessions import session_findings
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.agent_links import agent_command
 from threefold.engine.health.commit_rules import (
@@ -67,7 +67,7 @@ def judge(
         *_what_commits_wait_for(facts, sync=sync),
         *_safety_of_pages(facts),
         *_slot_and_link(facts),
-        *_cut_commits(facts),
+        *session_findings(facts),
         *_contents(facts),
         *_wal_summaries(facts, snapshot_interval or _DAY),
         *_pending(facts),
@@ -116,7 +116,8 @@ def _rights(facts: Facts) -> Iterator[Finding]:
     if not facts.reads_rules:
         cause = f"{who} may not read the rules"
         effect = "their changes after a snapshot are not recovered"
-        yield Finding("access-rules", Severity.WARNING, cause, grant_rules(who), effect, subject="pg_hba.conf")
+        remedy = f"-- in the database postgres:\n{grant_rules(who)}"
+        yield Finding("access-rules", Severity.WARNING, cause, remedy, effect, subject="pg_hba.conf")
 
 
 def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[Finding]:
@@ -284,19 +285,6 @@ def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
             # This may be intended, for example for an import that can be repeated: only a value that hangs fails.
             severity = Severity.CRITICAL if canonical(value) == "remote_apply" else Severity.WARNING
             yield _overridden(override, severity, f"{value} {meaning}")
-
-
-def _cut_commits(facts: Facts) -> Iterator[Finding]:
-    """Warn about a statement_timeout or transaction_timeout, which can interrupt a COMMIT that waits."""
-    for name in ("statement_timeout", "transaction_timeout"):
-        for override, value in _values(facts, name):
-            if re.fullmatch(r"0\s*[a-z]*", value):
-                continue
-            cause = f"{value} can interrupt a COMMIT that waits: its changes become visible without being confirmed"
-            if override is None:
-                yield _set(facts, name, Severity.WARNING, cause, "0")
-            else:
-                yield _overridden(override, Severity.WARNING, cause)
 
 
 # --- data safety on the primary, and WAL kept for the replication slot ---

@@ -29,18 +29,16 @@ SETTINGS = (
     "server_version",
     "server_version_num",
     "shared_preload_libraries",
-    "statement_timeout",
     "summarize_wal",
     "synchronous_commit",
     "synchronous_standby_names",
-    "transaction_timeout",
     "wal_level",
     "wal_sender_timeout",
     "wal_summary_keep_time",
 )
 
 # The settings above that ALTER ROLE and ALTER DATABASE can change.
-OVERRIDABLE = ("statement_timeout", "synchronous_commit", "transaction_timeout", "wal_sender_timeout")
+OVERRIDABLE = ("synchronous_commit", "wal_sender_timeout")
 _MILLISECONDS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
@@ -137,6 +135,8 @@ class Facts:
     pending_restart: tuple[str, ...] = ()
     pooled: bool = False  # the DSN leads to a connection pooler
     reads_rules: bool = True  # the role may read the rules of pg_hba.conf
+    misplaced_grants: tuple[str, ...] = ()  # the applications' databases in which that is granted
+    has_maintenance_login: bool = True  # the role can log in to postgres or template1
     manager: Manager | None = None
     nodes: tuple[NodeFacts, ...] = ()  # empty for a plain server that is the only host
 
