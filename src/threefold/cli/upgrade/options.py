@@ -37,7 +37,7 @@ class BeginOptions(KeyOptions, work="run:begin"):
 
 
 class AcceptOptions(KeyOptions, work="run:accept"):
-    """After pg_upgrade: protect the new cluster in place of the old one.
+    """After a major upgrade: protect the new cluster in place of the old one.
 
     The DRaaS server continues the log for the cluster at the primary's address, and takes its first snapshot. Earlier
     moments stay recoverable. After an interruption, run the command again.
@@ -46,7 +46,7 @@ class AcceptOptions(KeyOptions, work="run:accept"):
     """
 
     back: Annotated[bool, typer.Option("--back", help="Go back to a cluster that was protected before.")] = False
-    force: Annotated[bool, typer.Option("--force", help="Accept a cluster that pg_upgrade did not make.")] = False
+    force: Annotated[bool, typer.Option("--force", help="Accept a cluster that was restored from a dump.")] = False
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Do not wait for the first snapshot.")] = False
 
 

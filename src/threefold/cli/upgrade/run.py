@@ -18,7 +18,7 @@ from threefold.operations.upgrade.observe import until_recoverable
 from threefold.operations.upgrade.processes import COMMANDS
 from threefold.operations.upgrade.registration import register
 from threefold.operations.upgrade.situation import Stage
-from threefold.operations.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE
+from threefold.operations.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE, WITHOUT_WAIT
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.vault.chunk_store import Vault
 
@@ -49,10 +49,12 @@ async def begin(given: BeginOptions) -> None:
         given.output.warn("no DRaaS server streams from the primary: start `threefold protect` before you stop it")
     if seen.has_source and notice.to_major:
         given.output.warn(RELEASE_SOURCE.text)
+    for_dump = ["A restore of a dump, also by pg_upgradecluster, hangs unless you set:", f"  {WITHOUT_WAIT}"]
     given.output.result(
         {"since": notice.since, "to": notice.to_major or None},
         "The upgrade is announced, and automatic fail-over is paused.",
         f"When PostgreSQL runs again: threefold upgrade {'accept' if notice.to_major else 'finish'}",
+        *(for_dump if notice.to_major else ()),
     )
 
 

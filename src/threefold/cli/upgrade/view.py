@@ -16,7 +16,7 @@ from threefold.kernel.features import Feature
 from threefold.kernel.version import version
 from threefold.operations.upgrade.processes import KnownProcess, lacking
 from threefold.operations.upgrade.situation import Situation, Stage
-from threefold.operations.upgrade.steps import UpgradeStep, postgresql_steps, threefold_steps
+from threefold.operations.upgrade.steps import UpgradeStep, dump_steps, postgresql_steps, threefold_steps
 
 
 def facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> dict[str, Any]:
@@ -36,6 +36,7 @@ def facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) ->
             "since": seen.notice.since or None,
             "programs": programs,
             "steps": [asdict(step) for step in postgresql_steps(seen, to_major)],
+            "dump_steps": [asdict(step) for step in dump_steps(seen, to_major)],
         },
     }
 
@@ -67,6 +68,10 @@ def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -
     else:
         yield f"To upgrade to {to_major}:" if to_major else "For a minor upgrade (for a major one, add --to MAJOR):"
     yield _steps(postgresql_steps(seen, to_major), first=len(own) + 1)
+    if by_dump := dump_steps(seen, to_major):
+        yield ""
+        yield "With dump and restore in place of pg_upgrade, as pg_upgradecluster does it:"
+        yield _steps(by_dump, first=1)
 
 
 def _processes(processes: Sequence[KnownProcess]) -> Table:

@@ -18,6 +18,8 @@ _WAITS: Final = {"protect": " Commits wait while the leader restarts.", "files":
 # A new cluster starts with the defaults of these.
 KEPT_SETTINGS: Final = ("synchronous_standby_names", "synchronous_commit", "max_slot_wal_keep_size")
 _CHECKSUMS_BY_DEFAULT: Final = 18
+# pg_upgradecluster commits on both clusters while it admits only itself, and copies synchronous_standby_names first.
+WITHOUT_WAIT: Final = "PGOPTIONS=--synchronous_commit=local"
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,10 @@ class UpgradeStep:
 
 
 _ACCEPT: Final = UpgradeStep("Accept the new cluster, and wait for its first snapshot.", "threefold upgrade accept")
+_ACCEPT_DUMP: Final = UpgradeStep(
+    "Check that the restore is complete, because Threefold cannot. Then accept the new cluster.",
+    "threefold upgrade accept --force",
+)
 _FINISH: Final = UpgradeStep("Verify the protection and resume automatic fail-over.", "threefold upgrade finish")
 _START: Final = UpgradeStep("Start the applications.")
 RELEASE_SOURCE: Final = UpgradeStep(
@@ -94,6 +100,21 @@ def postgresql_steps(seen: Situation, to_major: int) -> list[UpgradeStep]:
             if not major and seen.stage is Stage.IDLE and seen.copy_ended:
                 return [COPY_AGAIN, _FOLLOW]
             return list(_major_steps(seen, major) if major else _minor_steps(seen))
+
+
+def dump_steps(seen: Situation, to_major: int) -> list[UpgradeStep]:
+    """List what differs if a major upgrade is made by dump and restore. Empty once the new cluster is accepted."""
+    major = to_major or seen.notice.to_major
+    if not major or seen.stage in {Stage.ACCEPTED, Stage.READY}:
+        return []
+    if seen.stage is Stage.NOT_ACCEPTED:
+        return [_ACCEPT_DUMP]
+    restore = UpgradeStep(
+        "Set this variable for pg_upgradecluster, psql or pg_restore, and never for an application. Without it, their "
+        "commits wait for Threefold, which does not confirm them. pg_upgradecluster creates the new cluster itself.",
+        f"{WITHOUT_WAIT} pg_upgradecluster -v {major} {seen.stored.major or 'OLD'} main",
+    )
+    return [restore, _ACCEPT_DUMP]
 
 
 def _last_steps(seen: Situation) -> list[UpgradeStep]:
