@@ -41,6 +41,8 @@ ELSEWHERE = "<Message>The me-south-1 location constraint is incompatible for the
         (429, "SlowDown", "", "rate"),
         (503, "SlowDown", "", "rate"),
         (503, "", "", "overloaded"),
+        (400, "XMinioAdminBucketQuotaExceeded", "", "full"),
+        (403, "AccessDenied", "<Message>Forbidden: Bucket size quota is reached</Message>", "full"),
         (507, "InsufficientStorage", "", "full"),
         (501, "NotImplemented", "", "If-None-Match"),
         (404, "", "<!DOCTYPE html><html>", "endpoint"),

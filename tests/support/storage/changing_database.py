@@ -30,7 +30,8 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.prune import Prune
+from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.sparse import Thresholds
 from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.storage.vault import pack as packs

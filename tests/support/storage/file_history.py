@@ -12,7 +12,8 @@ from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, Ep
 from tests.support.waiting import delay
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.prune import Prune
+from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.sparse import Thresholds
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Branch, Moment

@@ -19,7 +19,8 @@ from tests.support.storage.stored_data import (
 )
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.prune import Prune
+from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.renew import Renewal, RenewalResult
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.store import ObjectStore

@@ -21,7 +21,8 @@ from tests.support.storage.stored_data import (
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.lost_objects import wal_begin
-from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.prune import Prune
+from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy

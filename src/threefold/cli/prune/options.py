@@ -22,3 +22,7 @@ class PruneOptions(KeyOptions, work="run:prune"):
         bool,
         typer.Option("--dry-run", help="Show what would be deleted and how much space that frees; change nothing."),
     ] = False
+    no_grace: Annotated[
+        bool,
+        typer.Option("--no-grace", help="Delete what earlier runs have marked now, for example on full stores."),
+    ] = False

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import asdict, replace
+from datetime import timedelta
 from functools import partial
 
 from rich.markup import escape
@@ -13,7 +14,10 @@ from threefold.assembly.bootstrap.upkeep import policy_of, thresholds_of
 from threefold.cli.prune.options import PruneOptions
 from threefold.cli.shared.words import facts_table, moment
 from threefold.kernel.words import duration, plural, size
-from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.full_stores import measure_rooms
+from threefold.operations.upkeep.prune import Prune
+from threefold.operations.upkeep.prune_report import PruneReport
+from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.workflows.production import require_production
 
@@ -26,19 +30,26 @@ async def prune(given: PruneOptions) -> None:
     async with given.open("prune") as parts:
         if not given.dry_run:
             await require_production(parts, "prune")
+        rooms = await measure_rooms(parts.stores, may_write=not given.dry_run)
         with output.progress() as progress:
             pruning = Prune(
                 parts.stores,
                 parts.keyring,
                 parts.clock,
                 progress,
-                policy,
+                replace(policy, grace=timedelta(0)) if given.no_grace else policy,
                 repack=thresholds_of(parts.settings),
                 still_members=partial(check_membership, parts),
                 file_sets=[each.name for each in parts.settings.files],
+                rooms=rooms,
             )
             report = await pruning.run(dry_run=given.dry_run)
-    output.result(asdict(report), *_human(report, policy))
+        if not given.dry_run:
+            await keep_reserves(parts.stores)
+        if rooms.full() and report.deleted:
+            rooms = await measure_rooms(parts.stores, may_write=True)
+        report.full = rooms.full()
+    output.result(asdict(report), *_human(report, policy), *_full_lines(report))
 
 
 def _human(report: PruneReport, policy: RetentionPolicy) -> list[Table | str]:
@@ -120,6 +131,23 @@ def _file_lines(report: PruneReport) -> list[str]:
                 f"{size(pruned.moved_bytes)} {move} into new packs."
             )
     return lines
+
+
+def _full_lines(report: PruneReport) -> list[str]:
+    """Return the lines that name the full stores, and the next step towards room on them."""
+    if not report.full:
+        return []
+    if report.dry_run and (report.marked or report.due):
+        step = "To free room, run `threefold prune`, and then `threefold prune --no-grace`."
+    elif report.marked or report.waiting:
+        step = "To delete the marked objects now: threefold prune --no-grace"
+    elif report.locked:
+        step = "Locked objects cannot be deleted early: enlarge the disk or the quota."
+    elif report.deleted:
+        step = "A store may need a moment to free the room. If it stays full, enlarge it, or shorten [retention]."
+    else:
+        step = "Enlarge the disk or the quota, or shorten [retention] and prune again."
+    return [f"[yellow]No room is left on {', '.join(report.full)}.[/]", escape(step)]
 
 
 def _first_keys(keys: list[str]) -> list[str]:

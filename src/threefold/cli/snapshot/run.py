@@ -40,6 +40,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
+from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.chunk_store import Vault
 from threefold.workflows.production import require_production
 
@@ -76,6 +77,7 @@ async def snapshot(given: SnapshotOptions) -> None:
                 taken = from_standby or await job.take(primary, dsn)
                 await check_membership(parts)
                 locked = await _lock(parts, vault, taken.summary.id) if parts.settings.locks.period else None
+        await keep_reserves(parts.stores)
     for name, why in locked.why.items() if locked else ():
         output.warn(f"the snapshot is not locked on {name}: {why}")
     until = {"locked_until": locked.until, "locked_on": sorted(locked.locked)} if locked else {}

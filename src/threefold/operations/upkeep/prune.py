@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -31,21 +31,20 @@ from threefold.kernel import words
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
-from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.progress import Progress
 from threefold.kernel.sealed_document import nonce_from
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.upkeep.file_sets import PrunedSet, by_set, horizon_of
+from threefold.operations.upkeep.full_stores import Rooms, announce
 from threefold.operations.upkeep.listed_sizes import manifest_bytes, total_bytes, uniform_sizes
 from threefold.operations.upkeep.listing import union
+from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.reachability import FORK_BYTES, Survey, deletable_now
 from threefold.operations.upkeep.repack import Repack, RepackReport
 from threefold.operations.upkeep.sparse import Thresholds, plan_repack
 from threefold.operations.upkeep.survey import PREFIXES, Surveyor, SurveyResult
 from threefold.storage.quorum.object_keys import FILES
-from threefold.storage.quorum.objects import ZERO_LSN
-from threefold.storage.stores.confirm import Stored, create_confirmed
 from threefold.storage.stores.store import Locked, ObjectStore, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.delete_intents import Mark, Marks, encode, read_marks
@@ -68,29 +67,6 @@ _INTENT_VALID_FOR: Final = timedelta(hours=12)
 _INTENT_EXPIRED_AFTER: Final = 2 * _INTENT_VALID_FOR
 
 
-@dataclass(slots=True)
-class PruneReport:
-    """What a prune run has marked, deleted and kept. Byte counts are totals over all stores."""
-
-    dry_run: bool
-    kept: Mapping[str, str] = field(default_factory=dict)
-    wal_from: Lsn = ZERO_LSN
-    marked: list[str] = field(default_factory=list)
-    marked_bytes: int = 0
-    waiting: int = 0  # marked earlier, still within the grace period
-    due: list[str] = field(default_factory=list)  # dry run only: would be deleted
-    deleted: dict[str, int] = field(default_factory=dict)  # store → objects
-    freed_bytes: int = 0
-    spared: list[str] = field(default_factory=list)  # marked, but needed again
-    locked: dict[str, datetime] = field(default_factory=dict)  # due, but under a retention lock until this time
-    waits_for_locked: int = 0  # due, but referenced by a locked manifest
-    held: dict[str, list[str]] = field(default_factory=dict)  # store → keys that the store did not delete
-    away: dict[str, str] = field(default_factory=dict)  # store → why it was skipped or only partly processed
-    repack: RepackReport = field(default_factory=RepackReport)
-    files: dict[str, PrunedSet] = field(default_factory=dict)  # by the name of the set
-    notes: list[str] = field(default_factory=list)
-
-
 async def _always_members() -> None:
     """Stand in for the membership check if the caller gives none: never report a change."""
     return
@@ -111,11 +87,12 @@ class Prune:
         repack: Thresholds | None = None,
         still_members: Callable[[], Awaitable[None]] = _always_members,
         file_sets: Collection[str] = (),
+        rooms: Rooms | None = None,
     ) -> None:
         """Prepare a run that keeps what ``policy`` requires.
 
         ``repack`` None disables repacking. ``file_sets`` names the sets in the settings; other sets keep all their
-        versions.
+        versions. ``rooms`` says which stores are too full for a repack.
 
         ``still_members`` raises Unavailable if the membership has changed. After such a change, a process that queries
         two of the new stores could miss an intent that is only on two of the old ones.
@@ -128,6 +105,7 @@ class Prune:
         self._thresholds = repack
         self._still_members = still_members
         self._file_sets = file_sets
+        self._rooms = rooms or Rooms()
         self._surveyor = Surveyor(stores, keyring, clock, progress, policy, fork_bytes=fork_bytes)
 
     async def run(self, *, dry_run: bool = False) -> PruneReport:
@@ -413,6 +391,8 @@ class Prune:
             report.put_off = "repacking needs all three stores, and " + (
                 f"{', '.join(seen.away)} does not list all objects" if seen.away else "one is being replaced"
             )
+        elif full := self._rooms.full(after_bytes=plan.copied):
+            report.put_off = f"the new packs do not fit on {', '.join(full)}"
         if dry_run or report.put_off:
             return seen
         done = await Repack(self._stores, self._keyring, self._clock, self._progress).run(plan, heads)
@@ -429,11 +409,15 @@ class Prune:
         deleted = set(report.due)
         snapshots = [each for name, each in seen.survey.summaries.items() if snapshot_key(name) not in deleted]
         repack = self._thresholds is not None and not seen.away and len(self._stores) == STORES
+        repack = repack and not self._rooms.full()
+        takes_manifest = bool(report.deleted) or len(self._stores) - len(self._rooms.refusing) >= QUORUM
         for name in sorted(by_set(seen.survey.listed[FILES])):
             if name not in self._file_sets:
                 report.files[name] = PrunedSet("all versions: the set is not in the settings")
             elif seen.verdict.blocked:
                 report.files[name] = PrunedSet("all versions", put_off=seen.verdict.blocked)
+            elif not takes_manifest:
+                report.files[name] = PrunedSet("all versions", put_off="the stores have no room for a new manifest")
             else:
                 self._progress.step("prune-files", f"compacting the files of {name}", unit="objects")
                 report.files[name] = await self._surveyor.file_sets.expire(
@@ -451,14 +435,7 @@ class Prune:
     async def _put(self, mark: Mark) -> None:
         """Write a mark or an intent to at least two stores. Raises Unavailable."""
         body = encode(mark, self._keyring, nonce_from(self._clock.new_id()))
-        placed = 0
-        for store in self._stores.values():
-            placed += isinstance(await create_confirmed(store, mark.key, body), Stored)
-        if placed < QUORUM:
-            raise Unavailable(
-                f"could not write {mark.key} to two stores",
-                hint="nothing was deleted by it; run the command again later",
-            )
+        await announce(self._stores, mark.key, body)
 
     def _new_id(self, now: datetime) -> str:
         """Return a unique id for a mark, which begins with the time ``now``."""

@@ -13,13 +13,14 @@ import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from urllib.parse import quote
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.report import log_event
+from threefold.storage.room import ROOM_HEADER
 from threefold.storage.server import checksums, s3
 from threefold.storage.server.disk import Vanished
 from threefold.storage.server.engine import Engine
@@ -83,7 +84,7 @@ class App:
             self._engine.journal.check_linked()
             reply = await self._route(request, signed)
         except SignatureError as error:
-            reply = await self._reject_signature(request, error)
+            return await self._reject_signature(request, error)
         except S3Error as error:
             reply = _error(request, error)
         except Damaged as error:
@@ -95,7 +96,7 @@ class App:
             if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
                 raise
             reply = _error(request, disk_full())
-        return reply
+        return replace(reply, headers=(*reply.headers, (ROOM_HEADER, self._engine.room.encode())))
 
     def handle_nowait(self, request: Request, answer: Callable[[HttpResponse], None]) -> bool:
         """Verify and journal a small create without a task, and return whether the request was taken.
@@ -294,7 +295,7 @@ class App:
         writer = await self._engine.blobs.run_in_thread(self._engine.blobs.create)
         try:
             with self._memory_for(_FILE_MEMORY_BYTES):
-                if await receive(request, payload, writer.write, self._engine, bytes_max=size) != size:
+                if await receive(request, payload, writer.write, self._engine, bytes_max=size, key=key) != size:
                     raise _incomplete()
                 entry = await self._engine.put_file(
                     bucket, key, writer, sha256=payload.finish(), condition=condition, attributes=attributes, lock=lock

@@ -110,6 +110,7 @@ class Catalog:
     def __init__(self) -> None:
         self.buckets: dict[str, Bucket] = {}
         self.live_bytes = 0
+        self.object_bytes = 0  # the sizes of all objects, small and large
         self.newest_delete_batch = 0  # "not found" is returned only when this batch of the journal is durable
         self.newest_lock_batch = 0  # the newest batch that extends a lock
 
@@ -127,8 +128,10 @@ class Catalog:
         """Store the entry of an object, update the count of live bytes, and return the replaced entry, if any."""
         before = self.buckets[bucket].put(key, entry)
         self.live_bytes += entry.place.record_bytes
+        self.object_bytes += entry.size
         if before is not None:
             self.live_bytes -= before.place.record_bytes
+            self.object_bytes -= before.size
         return before
 
     def delete(self, bucket: str, key: str, batch: int) -> CatalogEntry | None:
@@ -137,6 +140,7 @@ class Catalog:
         self.newest_delete_batch = batch
         if before is not None:
             self.live_bytes -= before.place.record_bytes
+            self.object_bytes -= before.size
         return before
 
     def extend_lock(self, entry: CatalogEntry, mode: int, until_ms: int, batch: int) -> None:

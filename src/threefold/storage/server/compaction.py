@@ -2,9 +2,10 @@
 
 It always takes the oldest file, however many live records it has (Rosenblum and Ousterhout, "The Design and
 Implementation of a Log-Structured File System", SOSP 1991; FIFO cleaning). It runs only while more than half of the
-journal is dead, so each byte is rewritten about once. Because no older file exists, delete records are dropped with the
-file and never copied. Lock records are dropped too: the record of the object is in the same file, or was written again
-later, with the lock.
+journal is dead, so each byte is rewritten about once. A full disk is the exception (`is_worth_a_pass`).
+
+Because no older file exists, delete records are dropped with the file and never copied. Lock records are dropped too:
+the record of the object is in the same file, or was written again later, with the lock.
 
 A record is live if the catalog refers to it. The file only provides the names to look up. If the file was damaged since
 the start, every name in the catalog is checked, so that no object is lost with its record.
@@ -26,11 +27,22 @@ from threefold.storage.server.journal_format import RecordKind, scan
 
 _STEP_BYTES = 256 << 10  # rewritten before waiting for the disk, to keep the batches of clients small
 _FILES_KEPT = 4
+_MAX_REWRITTEN_PER_FREED = 16
 
 
 def is_due(journal: Journal, catalog: Catalog, *, file_bytes: int) -> bool:
     """Decide whether to compact: more than half of the journal is dead, and at least one file can be freed."""
     return len(journal.files) > 1 and journal.bytes_used > 2 * catalog.live_bytes + _FILES_KEPT * file_bytes
+
+
+def is_worth_a_pass(journal: Journal, catalog: Catalog, *, file_bytes: int, disk_free: int) -> bool:
+    """Decide whether a nearly full disk gets room back if all journal files are compacted, although none is due.
+
+    The copies must not use up the last journal file that the disk can hold, because deletes need it.
+    """
+    dead_bytes = journal.bytes_used - catalog.live_bytes
+    copies_fit = disk_free >= 2 * file_bytes or catalog.live_bytes < file_bytes // 2
+    return copies_fit and dead_bytes > file_bytes + catalog.live_bytes // _MAX_REWRITTEN_PER_FREED
 
 
 async def compact_oldest(journal: Journal, catalog: Catalog) -> None:

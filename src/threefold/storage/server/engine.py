@@ -26,9 +26,10 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.room import Room
 from threefold.storage.server.blobs import Blobs, BlobWriter
 from threefold.storage.server.catalog import Bucket, Catalog, Listing
-from threefold.storage.server.compaction import compact_oldest, is_due
+from threefold.storage.server.compaction import compact_oldest, is_due, is_worth_a_pass
 from threefold.storage.server.disk import DiskFull, FolderLock, NoNextFile, free_bytes, make_folder
 from threefold.storage.server.entries import (
     INLINE,
@@ -42,6 +43,7 @@ from threefold.storage.server.entries import (
 from threefold.storage.server.journal import DurableCallback, Journal
 from threefold.storage.server.journal_format import RecordKind
 from threefold.storage.server.replay import open_journal
+from threefold.storage.server.reserve import is_mark, usable_reserve
 from threefold.storage.server.s3 import (
     Precondition,
     S3Error,
@@ -62,7 +64,7 @@ class EngineOptions:
 
     ``journal_file_bytes`` is the size of one journal file. An object larger than ``inline_bytes_max`` gets a file of
     its own. With less free space than ``min_free_bytes``, puts are refused. Deletes, compaction and restarts use that
-    reserve.
+    reserve, and so do the objects that a prune writes before it deletes (reserve.py).
     """
 
     journal_file_bytes: int = 16 << 20
@@ -81,6 +83,7 @@ class Engine:
         self.options = options
         self.data_dir = data_dir
         self._clock = clock
+        self._reclaimed_batch = -1  # the newest batch with a delete when `_reclaim` last began a pass
         make_folder(data_dir)
         self._lock = FolderLock(data_dir)
         try:
@@ -196,14 +199,22 @@ class Engine:
             await self.journal.durable(before.place.batch if before else self._catalog.newest_delete_batch)
             raise no_such_key() if before is None else precondition_failed()
         await self._check_lock(before)
-        self.check_room(size)
+        self.check_room(size, key)
 
-    def check_room(self, size: int) -> None:
-        """Check that ``size`` more bytes fit on the disk besides the reserve, and raise S3Error if they do not."""
-        if self._room < size:
-            self._measure()
-            if self._room < size:
-                raise disk_full()
+    def check_room(self, size: int, key: str = "") -> None:
+        """Check that ``size`` more bytes of the object ``key`` fit on the disk, and raise S3Error if they do not."""
+        if self._room >= size:
+            return
+        if is_mark(key) and size <= self.options.inline_bytes_max:
+            return  # the journal's files are allocated in advance, so this works even without one free byte
+        self._measure()
+        if self._room + usable_reserve(key, self.options.min_free_bytes) < size:
+            raise disk_full()
+
+    @property
+    def room(self) -> Room:
+        """Return how many more bytes the server takes besides its reserve, and how many it holds."""
+        return Room(max(self._room, 0), self._catalog.object_bytes)
 
     async def put_small(
         self,
@@ -334,6 +345,7 @@ class Engine:
             return
         try:
             await self.blobs.remove(before.file_id)
+            self._measure()
         except OSError as error:
             log_event("a large object's file could not be removed", level="warning", reason=str(error))
 
@@ -379,6 +391,18 @@ class Engine:
         """Measure how many bytes may still be stored: the disk's free space without the reserve."""
         self._room = free_bytes(self.data_dir) - self.options.min_free_bytes
 
+    async def _reclaim(self) -> None:
+        """Give the room of deleted small objects back to a disk that is full. Only new deletes cause another pass."""
+        deleted_batch = self._catalog.newest_delete_batch
+        if not self.room.is_full or deleted_batch == self._reclaimed_batch:
+            return
+        file_bytes = self.options.journal_file_bytes
+        if is_worth_a_pass(self.journal, self._catalog, file_bytes=file_bytes, disk_free=free_bytes(self.data_dir)):
+            for _ in range(len(self.journal.files) - 1):
+                await compact_oldest(self.journal, self._catalog)
+            self._reclaimed_batch = deleted_batch
+            self._measure()
+
     async def _maintenance_loop(self) -> None:
         """Once a second, check that the data folder exists, measure the free space, and compact the journal if due."""
         while self.journal.failure is None:
@@ -388,6 +412,7 @@ class Engine:
                 self._measure()
                 while is_due(self.journal, self._catalog, file_bytes=self.options.journal_file_bytes):
                     await compact_oldest(self.journal, self._catalog)
+                await self._reclaim()
             except (NoNextFile, OSError) as error:
                 log_event("the journal could not be compacted", level="warning", reason=str(error))
             except ThreefoldError as error:

@@ -20,11 +20,11 @@ def wire_bytes_max(size: int) -> int:
 
 
 async def receive(
-    request: Request, payload: Payload, write: Callable[[bytes], None], engine: Engine, *, bytes_max: int
+    request: Request, payload: Payload, write: Callable[[bytes], None], engine: Engine, *, bytes_max: int, key: str = ""
 ) -> int:
     """Stream a request's body through ``payload`` into ``write``, and return the size of the decoded object.
 
-    Raises S3Error if the body is too long for ``bytes_max``, or the disk is nearly full.
+    Raises S3Error if the body is too long for ``bytes_max``, or the disk is too full for the object ``key``.
     """
     received = written = 0
     pieces: list[bytes] = []
@@ -46,7 +46,7 @@ async def receive(
         if received > wire_bytes_max(bytes_max):
             raise bad_request("the body is too long for the size of the object", "EntityTooLarge")
         if held >= _STEP_BYTES:
-            engine.check_room(0)
+            engine.check_room(0, key)
             written += await engine.blobs.run_in_thread(step, pieces)
             pieces, held = [], 0
     return written + await engine.blobs.run_in_thread(step, pieces)

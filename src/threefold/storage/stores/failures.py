@@ -89,6 +89,11 @@ class Failure:
         return self.status in {429, 503}
 
     @property
+    def full(self) -> bool:
+        """Return whether the store has no room for a write. hints.py knows how the providers say that."""
+        return self.hint == hints.FULL
+
+    @property
     def damaged(self) -> bool:
         """Return whether the server reports that its copy of the object is damaged.
 

@@ -1,6 +1,6 @@
 """The hint for each error that the providers' documentation lists. Pure.
 
-Hints are only shown to users. failures.py interprets the error, by its status and code.
+Hints are shown to users. failures.py decides by status and code whether an answer is definite.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _BUCKET: Final = (
     "no such bucket at this address: check the name in url, endpoint and region; "
     "Threefold creates no bucket (docs/howto/stores)"
 )
-_FULL: Final = "the store is full or its quota is used up: enlarge it, or free space with threefold prune"
+FULL: Final = "the store is full or its quota is used up: enlarge it, or free space with threefold prune"
 _RATE_LIMIT: Final = "the store limits the request rate: try again later; if it persists, check the provider's quotas"
 _SIZE: Final = (
     "the server or a proxy in front of it limits the request size: allow 64 MiB (nginx: client_max_body_size)"
@@ -45,7 +45,9 @@ _BY_CODE: Final = {
     **dict.fromkeys(("ExpiredToken", "InvalidToken", "TokenRefreshRequired"), _EXPIRED),
     **dict.fromkeys(("AccountProblem", "AccountIsDisabled", "AllAccessDisabled", "NotSignedUp"), _ACCOUNT),
     **dict.fromkeys(("NoSuchBucket", "ContainerNotFound", "InvalidBucketName", "InvalidResourceName"), _BUCKET),
-    **dict.fromkeys(("InsufficientStorage", "QuotaExceeded", "XMinioStorageFull"), _FULL),
+    **dict.fromkeys(
+        ("InsufficientStorage", "QuotaExceeded", "XMinioStorageFull", "XMinioAdminBucketQuotaExceeded"), FULL
+    ),
     **dict.fromkeys(("SlowDown", "ServerBusy", "TooManyRequests", "RequestLimitExceeded"), _RATE_LIMIT),
     **dict.fromkeys(("EntityTooLarge", "RequestBodyTooLarge", "MaxMessageLengthExceeded"), _SIZE),
     **dict.fromkeys(("InvalidObjectState", "BlobArchived"), _ARCHIVE),
@@ -67,8 +69,10 @@ _BY_STATUS: Final = {
     413: _SIZE,
     429: _RATE_LIMIT,
     503: "the store is overloaded or down: try again later; if it persists, see the provider's status page",
-    507: _FULL,
+    507: FULL,
 }
+# Garage and Backblaze B2 answer 403 when a quota is used up, so only the message tells it from a missing permission.
+_QUOTA: Final = re.compile(r"quota is reached|storage cap exceeded")
 _REGION: Final = re.compile(r"<Region>([a-z0-9-]{1,40})</Region>|[Tt]he ([a-z0-9-]{3,40}) location constraint")
 _TIME: Final = re.compile(r"<(RequestTime|ServerTime)>([0-9TZ:.-]{15,32})</")
 _CERTIFICATE: Final = re.compile(r"InvalidCertificate\(\s*(\w+)")
@@ -88,6 +92,8 @@ def of_answer(status: int, code: str, text: str) -> str:
         return _KMS
     if _WRONG_SCHEME.search(text):
         return 'the server requires TLS: begin endpoint with "https://"'
+    if _QUOTA.search(text):
+        return FULL
     known = _BY_CODE.get(code) or _BY_STATUS.get(status)
     return known or (NO_STORE if _WEB_PAGE.match(text) else "")
 

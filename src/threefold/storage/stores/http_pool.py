@@ -24,6 +24,7 @@ from typing import Any, Final, cast
 import httptools
 
 from threefold.kernel import frames
+from threefold.storage.room import ROOM_HEADER, Room, decode_room
 from threefold.storage.stores.failures import SILENT, Failure, not_connected, of_status
 
 MAX_CONNECTING: Final = 10
@@ -33,6 +34,7 @@ MAX_IDLE_S: Final = 15.0  # the network may drop an idle connection silently
 _MAX_BODY_BYTES: Final = 64 << 20
 _MAX_ERROR_BYTES: Final = 4096  # of an error response, which contains the error code
 _ANNOUNCEMENT: Final = frames.ANNOUNCEMENT.encode()
+_ROOM: Final = ROOM_HEADER.encode()
 _LENGTH_HEADERS: Final = (b"content-length", b"transfer-encoding")
 
 Outcome = bytes | Failure  # the body of a successful response
@@ -57,6 +59,7 @@ class ConnectionPool:
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None) -> None:
         """Create an empty pool for the server at ``host`` and ``port``. No connection is opened yet."""
         self.offers_frames = False  # the last response announced the frame stream (frame_stream.py)
+        self.room: Room | None = None  # from the last response that reported it
         self.opening_stream = asyncio.Lock()  # no commit waits for a frame stream, so they open one at a time
         self._host, self._port, self._tls = host, port, tls
         self._users: set[object] = set()
@@ -278,10 +281,12 @@ class _Connection(asyncio.Protocol):
     # httptools
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Note whether a response header gives the body's length, or announces the frame stream."""
+        """Note whether a response header gives the body's length or the store's room, or announces the frame stream."""
         name = name.lower()
         if name in _LENGTH_HEADERS:
             self._has_length = True
+        elif name == _ROOM:
+            self._pool.room = decode_room(value.decode("latin-1"))
         elif name == _ANNOUNCEMENT:
             self._offers_frames = frames.PROTOCOL in value.decode("latin-1").replace(",", " ").split()
 

@@ -20,6 +20,7 @@ from datetime import datetime, timedelta
 
 from threefold.kernel.clock import Clock
 from threefold.storage.kinds import Care, prefixes_with
+from threefold.storage.room import Room
 from threefold.storage.stores.store import (
     CreateResult,
     CreateStream,
@@ -32,6 +33,7 @@ from threefold.storage.stores.store import (
     Unknown,
     create_nowait,
     create_stream,
+    reported_room,
 )
 
 
@@ -48,6 +50,11 @@ class LockingStore:
     @property
     def name(self) -> str:
         return self._store.name
+
+    @property
+    def room(self) -> Room | None:
+        """Return the room that the wrapped store has last reported."""
+        return reported_room(self._store)
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         """Create the object, with a retention lock if its key has one of the prefixes to lock.

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 from weakref import WeakSet
 
 from threefold.kernel.clock import Clock
+from threefold.storage.room import Room
 from threefold.storage.stores.health import SMALL, HealthBook, StoreOperation
 from threefold.storage.stores.store import (
     CreateResult,
@@ -27,6 +28,7 @@ from threefold.storage.stores.store import (
     Unknown,
     create_nowait,
     create_stream,
+    reported_room,
 )
 from threefold.storage.stores.traffic import Traffic
 
@@ -108,6 +110,11 @@ class ObservedStore:
     @property
     def name(self) -> str:
         return self._store.name
+
+    @property
+    def room(self) -> Room | None:
+        """Return the room that the wrapped store has last reported."""
+        return reported_room(self._store)
 
     @property
     def hangs(self) -> bool:

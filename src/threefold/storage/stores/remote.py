@@ -33,6 +33,7 @@ import obstore
 from obstore.store import AzureStore, GCSStore, S3Store
 
 from threefold.kernel.clock import Clock
+from threefold.storage.room import Room
 from threefold.storage.stores.failures import Failure, failure_of
 from threefold.storage.stores.frame_stream import FrameStream
 from threefold.storage.stores.http_pool import NO_LENGTH
@@ -43,6 +44,7 @@ from threefold.storage.stores.store import (
     ABSENT,
     CreateResult,
     CreateStream,
+    Full,
     Gone,
     ListedObject,
     Locked,
@@ -122,6 +124,11 @@ class RemoteStore:
     @property
     def name(self) -> str:
         return self._name
+
+    @property
+    def room(self) -> Room | None:
+        """Return the room that the server has last reported on a direct connection."""
+        return self._direct.pool.room if self._direct else None
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         """Create the object unless it exists, and return CREATED, EXISTS or Unknown.
@@ -205,7 +212,7 @@ class RemoteStore:
 
     def _lock_answer(self, failure: Failure) -> Unknown:
         """Convert a failed request about a retention lock to NotLocked if the store refused it, else to Unknown."""
-        if failure.status in _LOCK_REFUSED:
+        if failure.status in _LOCK_REFUSED and not failure.full:
             return NotLocked(f"{self._name} {failure.reason}", failure.hint)
         return self._unknown(failure)
 
@@ -407,6 +414,8 @@ class RemoteStore:
         return self._log_timeout if size <= SMALL else self._bulk_timeout
 
     def _unknown(self, failure: Failure) -> Unknown:
-        """Convert a failure to the answer Unknown, or its subtype Unreadable or Throttled, with the store's name."""
+        """Convert a failure to the answer Unknown, or one of its subtypes, with the store's name."""
+        if failure.full:
+            return Full(f"{self._name} {failure.reason}", failure.hint)
         kind = Unreadable if failure.damaged else Throttled if failure.throttled else Unknown
         return kind(f"{self._name} {failure.reason}", failure.hint)

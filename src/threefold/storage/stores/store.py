@@ -16,6 +16,8 @@ from datetime import datetime
 from enum import Enum
 from typing import Protocol
 
+from threefold.storage.room import Room
+
 
 class CreateResult(Enum):
     """Definite answers to a create."""
@@ -44,6 +46,11 @@ class Unknown:
 @dataclass(frozen=True, slots=True)
 class Throttled(Unknown):
     """The store limits the request rate. The same request may succeed a second later."""
+
+
+@dataclass(frozen=True, slots=True)
+class Full(Unknown):
+    """The store refuses a write because its disk is full or its quota is used up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +168,12 @@ def hangs(store: ObjectStore) -> bool:
     Only an `ObservedStore` measures this. For any other store the result is False.
     """
     return bool(getattr(store, "hangs", False))
+
+
+def reported_room(store: ObjectStore) -> Room | None:
+    """Return the room that the store has last reported to this process, if any. This sends no request."""
+    room: Room | None = getattr(store, "room", None)
+    return room
 
 
 def create_nowait(

@@ -1,0 +1,36 @@
+"""The result of a prune. Its fields are those of `threefold prune --json`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from threefold.kernel.lsn import Lsn
+from threefold.operations.upkeep.file_sets import PrunedSet
+from threefold.operations.upkeep.repack import RepackReport
+from threefold.storage.quorum.objects import ZERO_LSN
+
+
+@dataclass(slots=True)
+class PruneReport:
+    """What a prune run has marked, deleted and kept. Byte counts are totals over all stores."""
+
+    dry_run: bool
+    kept: Mapping[str, str] = field(default_factory=dict)
+    wal_from: Lsn = ZERO_LSN
+    marked: list[str] = field(default_factory=list)
+    marked_bytes: int = 0
+    waiting: int = 0  # marked earlier, still within the grace period
+    due: list[str] = field(default_factory=list)  # dry run only: would be deleted
+    deleted: dict[str, int] = field(default_factory=dict)  # store → objects
+    freed_bytes: int = 0
+    spared: list[str] = field(default_factory=list)  # marked, but needed again
+    locked: dict[str, datetime] = field(default_factory=dict)  # due, but under a retention lock until this time
+    waits_for_locked: int = 0  # due, but referenced by a locked manifest
+    held: dict[str, list[str]] = field(default_factory=dict)  # store → keys that the store did not delete
+    away: dict[str, str] = field(default_factory=dict)  # store → why it was skipped or only partly processed
+    repack: RepackReport = field(default_factory=RepackReport)
+    files: dict[str, PrunedSet] = field(default_factory=dict)  # by the name of the set
+    full: list[str] = field(default_factory=list)  # the stores that are full after the run
+    notes: list[str] = field(default_factory=list)
