@@ -59,7 +59,9 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
     where = primary_finder(parts, sets, here, named=site is not None)
     roots = {each.name: Path(path_at(settings, here, each)) for each in sets}
     protected = [_protected(parts, each, roots, store_all=store_all) for each in sets]
-    protected = [replace(one, rows=row_source(each, settings)) for one, each in zip(protected, sets, strict=True)]
+    protected = [
+        replace(one, heals=True, rows=row_source(each, settings)) for one, each in zip(protected, sets, strict=True)
+    ]
     return Agent(sets[0].standby, protected, partial(_unless_held, where, parts, protected))
 
 

@@ -12,10 +12,12 @@ from rich.table import Table
 from threefold.assembly.bootstrap.components import Components
 from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.words import moment, table
+from threefold.engine.health.integrity import DATABASE, FILES, Integrity
 from threefold.engine.recover.plan.replay_plan import segment_begin
 from threefold.engine.recover.point.after_upgrade import last_state_command
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.words import sentence, size
+from threefold.operations.integrity.findings import describe_gone
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.history import EarlierPart
@@ -34,13 +36,28 @@ async def list_points(given: ListOptions) -> None:
             hint = "start `threefold protect` or `threefold up`"
             raise NotFound("the stores have no log and no snapshot yet", hint=hint)
     may_lack = [*points.declared, *filter(None, [points.doubt])]
+    gone = _gone(points.integrity)
     given.output.result(
-        points_json(points) | {"until": points.until, "file_sets": names, "may_lack": may_lack},
+        points_json(points) | {"until": points.until, "file_sets": names, "may_lack": may_lack, "gone": gone},
         _table(points.catalogue),
         _describe(points),
+        *(f"[yellow]{escape(sentence(str(each['text'])))}[/]" for each in gone),
         *(f"[yellow]{escape(sentence(each))}[/]" for each in may_lack),
         *([f"A recovery includes the files of {', '.join(names)}:\n  threefold files list"] if names else []),
     )
+
+
+def _gone(record: Integrity) -> list[dict[str, str | None]]:
+    """List the periods that lack data. An open end is None, and so are both ends for what the newest state lacks."""
+    found: list[dict[str, str | None]] = []
+    for subject, damage in sorted(record.subjects.items()):
+        found += [
+            {"of": subject, "since": each.since or None, "until": each.until or None, "text": describe_gone(each)}
+            for each in damage.gone
+        ]
+        if damage.current and subject.startswith((DATABASE, FILES)):
+            found.append({"of": subject, "since": None, "until": None, "text": damage.current})
+    return found
 
 
 async def _file_sets(parts: Components) -> list[str] | None:
@@ -84,10 +101,15 @@ def _describe(points: RecoveryPoints) -> str:
     if usable := points.usable:
         last = moment(until) if until else "the last commit"
         lines.append(f"Any moment from {moment(usable[0].stopped)} ({usable[0].stop}) to {last} can be recovered:")
-        lines.append("  threefold recover --to TIME")
+        # A recovery chooses the newest snapshot before its target, also one that has lost data.
+        lost = points.integrity.of(DATABASE).snapshots
+        later = catalogue.summaries[catalogue.summaries.index(usable[0]) :]
+        is_choice_needed = any(original(each.id) in lost for each in later)
+        lines.append("  threefold recover --to TIME" + (" --snapshot USABLE_SNAPSHOT" if is_choice_needed else ""))
     else:
         lines[-1] += " There is no snapshot to start from yet: take one with `threefold snapshot`."
-    return "\n".join([*lines, *_earlier_lines(extent, catalogue.summaries)])
+    intact = [each for each in catalogue.summaries if not points.unusable(each)]
+    return "\n".join([*lines, *_earlier_lines(extent, intact)])
 
 
 def _earlier_lines(extent: Extent, summaries: Sequence[Summary]) -> list[str]:

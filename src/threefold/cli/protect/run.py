@@ -41,6 +41,7 @@ from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
 from threefold.storage.quorum.membership import StoreReplacedError
+from threefold.workflows.serving.database_healer import DatabaseHealer
 from threefold.workflows.serving.guard_upkeep import GuardUpkeep
 from threefold.workflows.serving.last_alert import LastAlert
 from threefold.workflows.serving.log_bound import LogBound
@@ -80,12 +81,13 @@ def snapshot_command(config: Path, source: str = "primary") -> tuple[str, ...]:
     return python_command("threefold", "snapshot", *options)
 
 
-def _log_bound(parts: Components, feed: LeaderFeed, config: Path, turn: asyncio.Lock) -> dict[str, StartTask]:
-    """Create the task for [snapshot] max_replay, unless that is off. Like a daily snapshot, it may read a standby."""
-    if (limit_s := parts.settings.snapshot.max_replay_s) is None:
-        return {}
+def _snapshot_tasks(parts: Components, feed: LeaderFeed, config: Path, turn: asyncio.Lock) -> dict[str, StartTask]:
+    """Create the tasks that take a snapshot after a loss, and for [snapshot] max_replay. They may read a standby."""
     access = SnapshotAccess(parts, snapshot_command(config, "auto"))
-    return {"the bound on the log": LogBound(limit_s, feed, access, turn, parts.clock, log_event).run}
+    tasks: dict[str, StartTask] = {"the replacement of lost data": DatabaseHealer(feed, access, turn).run}
+    if (limit_s := parts.settings.snapshot.max_replay_s) is not None:
+        tasks["the bound on the log"] = LogBound(limit_s, feed, access, turn, parts.clock, log_event).run
+    return tasks
 
 
 def _deployment(
@@ -142,7 +144,7 @@ async def _protect(
                     )
                     tasks["the guard's records"] = guard.run
                     tasks["the stored settings"] = SettingsKeeper(parts, feed, config).run
-                    tasks |= _log_bound(parts, feed, config, snapshot_turn)
+                    tasks |= _snapshot_tasks(parts, feed, config, snapshot_turn)
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
                     deployment = _deployment(found, parts, feed, lag, snapshot)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -78,6 +79,7 @@ async def snapshot(given: SnapshotOptions) -> None:
                 await check_membership(parts)
                 locked = await _lock(parts, vault, taken.summary.id) if parts.settings.locks.period else None
         await keep_reserves(parts.stores)
+        await _look_for_lost_data(parts, output.warn)
     for name, why in locked.why.items() if locked else ():
         output.warn(f"the snapshot is not locked on {name}: {why}")
     until = {"locked_until": locked.until, "locked_on": sorted(locked.locked)} if locked else {}
@@ -95,6 +97,13 @@ async def _leader(parts: Components) -> LeaderStatus:
                 hint="start `threefold protect`; see also `threefold status`",
             )
     raise Unavailable("cannot read the DRaaS server's beacon from the stores", hint="run `threefold check`")
+
+
+async def _look_for_lost_data(parts: Components, warn: Callable[[str], None]) -> None:
+    """Record what the stores have lost. A snapshot ends a loss of the database, and runs more often than a scrub."""
+    from threefold.operations.integrity.review import review  # noqa: PLC0415 - slow, and only needed at the end
+
+    await review(Vault(parts.stores, parts.keyring, parts.clock), warn)
 
 
 async def _lock(parts: Components, vault: Vault, snapshot: str) -> RenewalResult | None:

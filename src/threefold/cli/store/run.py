@@ -16,6 +16,8 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.rate_limit import rate_of
 from threefold.kernel.words import plural, size
+from threefold.operations.integrity.evidence import of_scrub
+from threefold.operations.integrity.review import review
 from threefold.operations.upkeep.inventory import Inventory, take_inventory
 from threefold.operations.upkeep.listing import StoreListing
 from threefold.operations.upkeep.renew import RenewalResult
@@ -24,6 +26,7 @@ from threefold.operations.upkeep.scrub import Scrub, ScrubReport
 from threefold.operations.upkeep.scrub_words import last_scrub, loss, verdict
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, read_store_statuses
+from threefold.storage.vault.chunk_store import Vault
 
 _MAX_SHOWN: Final = 40
 
@@ -42,6 +45,7 @@ async def _scrub(given: ScrubOptions | RepairOptions, only: str | None, *, fresh
         with given.output.progress() as progress:
             work = Scrub(parts.stores, parts.keyring, parts.clock, parts.health, progress, bytes_per_second=rate)
             report = await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
+        await review(Vault(parts.stores, parts.keyring, parts.clock), given.output.warn, of_scrub(report, only))
     facts = {**asdict(report), "unmended": len(report.unmended), "verdict": verdict(report, only)}
     given.output.result(facts, *_human(report, only))
     if report.lost:

@@ -22,6 +22,8 @@ from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailab
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import plural, sentence, size
+from threefold.operations.integrity.evidence import of_verification
+from threefold.operations.integrity.review import review
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.page_damage import describe
@@ -41,6 +43,9 @@ async def verify(given: VerifyOptions) -> None:
                 log = error
             report = await verify_stored(vault, log, progress, deep=given.deep)
             await _verify_files(parts, report, progress, deep=given.deep)
+        await review(
+            Vault(parts.stores, parts.keyring, parts.clock), output.warn, of_verification(report, deep=given.deep)
+        )
     problems = [problem_record(each) for each in report.problems]
     facts = {**asdict(report), "problems": problems, "restorable": report.restorable}
     output.result(facts, _table(report), *_marked(report), _problems(report))

@@ -28,6 +28,7 @@ from threefold.engine.files.batch import Batch, Reading
 from threefold.engine.files.changes import WAIT_FILES, Change, Noticed, Stamp
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.folder import Folder
+from threefold.engine.files.healer import Healer
 from threefold.engine.files.holes import FileNamer
 from threefold.engine.files.intake import Intake
 from threefold.engine.files.observer import Observer, Primary, ProtectedSet
@@ -169,6 +170,8 @@ class Keeper:
                 self._review_regularly(recorder),
             )
             tasks = list(map(asyncio.create_task, work))
+            if self._set.heals:
+                tasks.append(asyncio.create_task(Healer(stores, recorder, reading, lambda: self.confirmed).run()))
             stack.push_async_callback(cancel_and_wait, *tasks)
             await asyncio.gather(*tasks)
 

@@ -49,6 +49,7 @@ class ProtectedSet:
     wait for its files. Otherwise it is scanned every ``scan_s``. ``store_all`` uploads every file again at the start,
     because the stores have lost content. ``gate`` says whether a newer format may be written. ``accept`` is the setting
     that lists the accepted gaps. ``rows`` has the query that names the files of the rows, if there is one.
+    With ``heals``, content that all stores have lost is sent again (healer.py).
     """
 
     stores: SetStores
@@ -60,6 +61,7 @@ class ProtectedSet:
     gate: FeatureGate = allow_all
     accept: Sequence[str] = ()
     rows: RowSource | None = None
+    heals: bool = False
 
     @property
     def name(self) -> str:

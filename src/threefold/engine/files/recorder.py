@@ -28,7 +28,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.files import object_keys
-from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.catalogue import Catalogue, LostListError
 from threefold.storage.files.choice import Lineage, Moment, new_branch
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
@@ -72,7 +72,7 @@ class Recorder:
 
     ``completeness`` is that of the last entry. ``summary`` describes the journal at the start of the run, and
     ``last_change_ns`` is the newest ctime that the stores had then. ``gaps`` has the notices that the entries take
-    along.
+    along. ``lost`` has the keys of lost entries and manifests, until this run has stored every file again.
     """
 
     def __init__(
@@ -101,7 +101,7 @@ class Recorder:
         self._set = protected
         self._primary = primary
         self._condition = condition
-        self._lost = catalogue.lost
+        self.lost = catalogue.lost
         self._batches: list[Batch] = []
         self._sent_at: deque[tuple[int, float]] = deque()
         self._entries, self._bytes = catalogue.entries, 0
@@ -180,13 +180,21 @@ class Recorder:
         known_us, before = min([known_us, *(each.stamp.earliest_us for each in again)]), self.completeness.pending
         renamed = [each for each in unstored if each.pending] != [each for each in self._unstored if each.pending]
         if records or renamed or self.gaps.has_news or bool(pending) != bool(before) or before < 0 <= pending:
-            healed = () if pending else tuple((key, self._primary.now_us()) for key in self._lost)
-            self._lost = self._lost if pending else []
+            healed = () if pending else tuple((key, self._primary.now_us()) for key in self.lost)
+            self.lost = self.lost if pending else []
             entry = Entry(
                 records, entry.chunks, entry.containers, completeness=(now,), healed=healed, unstored=unstored
             )
             self._send(replace(entry, known_us=known_us), own_pack, batch.packer)
         return again
+
+    async def append_content(self, batch: Batch, uploads: Uploads) -> None:
+        """Store an entry that has only the chunks of a batch, and wait until it is on two stores. Raises Fenced."""
+        entry, own_pack = await batch.packer.entry(Entry())
+        await uploads.settle()
+        await self.writer.wait_for_room()
+        self._send(replace(entry, completeness=(self.completeness,), unstored=self._unstored), own_pack, batch.packer)
+        await self.writer.wait_for_slots(self.writer.sent)
 
     async def record_gaps(self, progress: Callable[[], Progress]) -> None:
         """Send an entry without files if the gaps, or the paths that the stores lack, differ from the journal's."""
@@ -307,6 +315,9 @@ async def begin_recording(protected: ProtectedSet, primary: Primary, condition: 
             yield recorder
         finally:
             await recorder.close()
+    except LostListError:
+        await compact(protected.stores.another(), salvage=True)  # the next run can then begin
+        raise
     finally:
         catalogue.close()
         await protected.stores.close()

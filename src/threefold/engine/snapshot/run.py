@@ -21,10 +21,11 @@ An attempt that fails earlier leaves packs behind. The next attempt finds their 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
+from threefold.engine.health.integrity import DATABASE, read_integrity
 from threefold.engine.snapshot.backup_manifest import ReceivedFile, check_received
 from threefold.engine.snapshot.changed_blocks import ChangedBlocks
 from threefold.engine.snapshot.damaged_pages import ServerDamage, record_damage, with_relations
@@ -119,7 +120,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     record = await _recorded(server, progress) if server else None
 
     progress.step("snapshot-known", "looking up what the stores already hold", unit="chunks")
-    known = await vault.known_chunks()
+    known = await _reusable_chunks(vault)
     parent = await choose_parent(link.show, identity, vault, known, incremental) if incremental else _FULL_ON_REQUEST
     await refuse_omitted_tablespaces(dsn, major, progress)
     async with Uploads(vault.stores, clock) as uploads:
@@ -280,6 +281,15 @@ class _Backup:
                 case BackupStarted() | BackupProgress():
                     pass
         return ended
+
+
+async def _reusable_chunks(vault: Vault) -> dict[bytes, ChunkLocation]:
+    """Return the chunks that the stores have, except those in packs that are known to be damaged on all of them."""
+    known = await vault.known_chunks()
+    with suppress(Unavailable):  # the record then keeps naming the pack, and another snapshot follows
+        if damaged := set((await read_integrity(vault.stores, vault.keyring)).of(DATABASE).keys):
+            return {name: place for name, place in known.items() if packs.pack_key(place.pack) not in damaged}
+    return known
 
 
 async def _start(link: ServerLink, label: str, parent: Parent | NoParent, progress: Progress) -> _Backup:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from typing import Any
 
+from threefold.engine.health.integrity import DATABASE, Integrity
 from threefold.engine.recover.plan.replay_plan import segment_begin, usable_snapshots, why_unusable
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Unavailable
@@ -32,7 +33,7 @@ class RecoveryPoints:
     the start of the last segment that no answering store lists.
 
     ``doubt`` says why commits after the log's end may be missing, as the wait has a limit. ``declared`` holds what
-    periods without protection say. They are empty if they were not read.
+    periods without protection say, and ``integrity`` what the stores have lost. They are empty if they were not read.
     """
 
     extent: Extent | None
@@ -41,6 +42,7 @@ class RecoveryPoints:
     lost: Lsn | None = None
     doubt: str = ""
     declared: tuple[str, ...] = ()
+    integrity: Integrity = field(default_factory=Integrity)
 
     @property
     def usable(self) -> list[Summary]:
@@ -50,11 +52,12 @@ class RecoveryPoints:
 
     def unusable(self, summary: Summary) -> str:
         """Why a snapshot of this part of the log is no recovery point."""
+        recorded = self.integrity.of(DATABASE).snapshots.get(original(summary.id), "")
         if self.extent is None or summary.part != self.extent.part:
-            return ""
+            return recorded
         if self.lost is not None and segment_begin(summary) < self.lost + self.extent.format.segment_bytes:
             return f"it needs the log at {self.lost}, which no answering store has"
-        return why_unusable(summary, self.extent)
+        return why_unusable(summary, self.extent) or recorded
 
 
 async def read_recovery_points(

@@ -40,15 +40,18 @@ def loss(report: ScrubReport) -> Damaged:
         hint = "recovery is not affected; if this key file is up to date, delete the damaged documents by hand"
     elif all(key.startswith("files/") for key in report.lost):
         hint = (
-            "the database is not affected; to store the present files again, start their agent once with "
-            "`threefold files run --store-all`"
+            "the database is not affected; the files agent stores the present files again, and `threefold list` "
+            "shows which moments are gone"
         )
+    elif point is None and not report.away:
+        hint = "a running system stores again what production still has; `threefold list` shows which moments are gone"
     elif point is None:
         hint = "if a store is unavailable, bring it back and run `threefold store scrub` again"
     else:
         hint = (
             f"the newest point that can still be recovered is {point.lsn}, from snapshot {point.snapshot}: "
-            f"`threefold recover --to {point.lsn} --snapshot {point.snapshot}`; take a new snapshot now"
+            f"`threefold recover --to {point.lsn} --snapshot {point.snapshot}`; a running system stores again what "
+            "production still has"
         )
     stores = "store that answered" if report.away else "store"
     return Damaged(f"no {stores} has an intact copy of {named}", hint=hint)

@@ -2,6 +2,9 @@
 
 Prune deletes what a newer manifest has replaced, so a reader of an older one could find a journal that ends early.
 After it has read the journal, the reader therefore checks by key that no newer manifest exists, or else starts again.
+
+If all stores have lost a piece of the newest manifest, the agent *sets it aside*: it writes one without those versions,
+which names the old one in `Summary.lost`. Should the pieces return, as after `store unhide`, readers use them again.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from typing import Final
 
@@ -35,6 +38,10 @@ _NAMES_AT_ONCE: Final = 100
 _PLACES: Final = f"SELECT * FROM chunks WHERE name IN (?{',?' * (_NAMES_AT_ONCE - 1)})"  # noqa: S608
 
 
+class LostListError(Damaged, kind="Damaged"):
+    """No store has an intact copy of a piece of the set's newest manifest."""
+
+
 class Catalogue:
     """All kept versions of one set of files, loaded from the stores into a temporary database.
 
@@ -42,14 +49,22 @@ class Catalogue:
     - With ``settled``, the last entries of the journal are omitted unless two stores have them.
     - With ``in_blocks``, the table is a `BlockTable`, which loads faster. No thread may then read the table during a
       `refresh`.
+    - With ``salvage``, a manifest whose pieces are lost is set aside.
     """
 
     def __init__(
-        self, stores: SetStores, *, chunks: bool = True, settled: bool = False, in_blocks: bool = False
+        self,
+        stores: SetStores,
+        *,
+        chunks: bool = True,
+        settled: bool = False,
+        in_blocks: bool = False,
+        salvage: bool = False,
     ) -> None:
         """Create an empty catalogue for the set in ``stores``. Nothing is read from the stores yet."""
         self.stores = stores
         self._in_blocks = in_blocks
+        self._salvage = salvage
         self._chunks = chunks
         self._settled = settled
         self._clear()
@@ -79,7 +94,7 @@ class Catalogue:
 
     @property
     def lost(self) -> list[str]:
-        """Return the keys of journal entries that no store has intact, unless the agent has stored all again since."""
+        """Return the keys of lost entries and manifests, unless the agent has stored all files again since."""
         return [key for key, healed_us in self.summary.lost.items() if not healed_us]
 
     def require_stored(self) -> None:
@@ -194,14 +209,15 @@ class Catalogue:
             self._clear()
             failure: Damaged | NotFound | None = None
             try:
-                if newest:
-                    await self._read_manifest(*newest)
+                returned = await self._read_manifest(*newest) if newest else []
                 await self._read_journal(thorough=True)
+                for key in returned:
+                    del self.summary.lost[key]
             except (Damaged, NotFound) as error:
                 failure = error
             if (newest := await newer_manifest(self.stores, self.manifest_number)) is None:
                 break
-        if isinstance(failure, UnknownMasterKey):
+        if isinstance(failure, UnknownMasterKey | LostListError):
             raise failure
         if failure:
             raise Damaged(
@@ -224,20 +240,71 @@ class Catalogue:
         await self.load()
         return None
 
-    async def _read_manifest(self, number: int, manifest: Manifest) -> None:
-        """Fill the empty catalogue from a manifest: its summary, its versions and, if wanted, its chunk table."""
-        self.manifest_number, self.summary, self.containers = number, manifest.summary, list(manifest.containers)
-        self._pieces = {row[1] for row in (*manifest.version_pieces, *manifest.chunk_pieces)}
-        async for piece in self._read_pieces(manifest.version_pieces):
-            await asyncio.to_thread(self.table.add, piece)
-        async for piece in self._read_pieces(manifest.chunk_pieces if self._chunks else ()):
-            await asyncio.to_thread(self.table.add_chunks, objects.unpack_rows(piece))
+    async def _read_manifest(self, number: int, manifest: Manifest) -> list[str]:
+        """Fill the empty catalogue from a manifest, and from those that were set aside and are whole again.
 
-    async def _read_pieces(self, rows: Sequence[ChunkRow]) -> AsyncIterator[bytes]:
-        """Download these pieces of a manifest, a few at a time, and yield their content in order."""
+        Returns the keys of the latter.
+        """
+        self.manifest_number = number
+        self.summary = manifest.summary
+        returned = await self._returned_manifests()
+        for each in returned.values():
+            await self._add_pieces(each)
+        if self._salvage and not await self._is_whole(manifest):
+            self.summary.lost[object_keys.numbered(object_keys.MANIFESTS, self.stores.name, number)] = 0
+        else:
+            await self._add_pieces(manifest)
+        return list(returned)
+
+    async def _returned_manifests(self) -> dict[str, Manifest]:
+        """Return the manifests that were set aside and can be read now, by key, oldest first."""
+        found = {}
+        for number in set_aside(self.summary):
+            key = object_keys.numbered(object_keys.MANIFESTS, self.stores.name, number)
+            with suppress(Damaged, Unavailable):
+                # The listing avoids a long wait for a lost pack while a store is away.
+                listed = await self.stores.listed(object_keys.prefix(object_keys.PACKS, self.stores.name))
+                for old in (await self.stores.copies(key, objects.decode_manifest))[:1]:
+                    packs = {old.containers[row[1]].key for row in (*old.version_pieces, *old.chunk_pieces)}
+                    if packs <= listed and await self._is_whole(old):
+                        found[key] = old
+        return found
+
+    async def _is_whole(self, manifest: Manifest) -> bool:
+        """Read all pieces of a manifest, and return whether each has an intact copy. Raises Unavailable."""
+        try:
+            async for _ in self._read_pieces(manifest, (*manifest.version_pieces, *manifest.chunk_pieces)):
+                pass
+        except LostListError:
+            return False
+        return True
+
+    async def _add_pieces(self, manifest: Manifest) -> None:
+        """Add the versions of a manifest and, if wanted, its chunk table."""
+        first = len(self.containers)
+        self.containers += manifest.containers
+        self._pieces |= {first + row[1] for row in (*manifest.version_pieces, *manifest.chunk_pieces)}
+        async for piece in self._read_pieces(manifest, manifest.version_pieces):
+            await asyncio.to_thread(self.table.add, piece)
+        async for piece in self._read_pieces(manifest, manifest.chunk_pieces if self._chunks else ()):
+            rows = objects.unpack_rows(piece)
+            await asyncio.to_thread(self.table.add_chunks, _shifted(rows, first) if first else rows)
+
+    async def _read_pieces(self, manifest: Manifest, rows: Sequence[ChunkRow]) -> AsyncIterator[bytes]:
+        """Download these pieces of a manifest, a few at a time, and yield them in order. Raises LostListError."""
         for first in range(0, len(rows), _PIECES_AT_ONCE):
-            wanted = [(row[0], objects.place_of(self.containers, *row[1:])) for row in rows[first:][:_PIECES_AT_ONCE]]
-            for (piece,) in await asyncio.gather(*(self.stores.chunks([one]) for one in wanted)):
+            some = rows[first : first + _PIECES_AT_ONCE]
+            wanted = [(row[0], objects.place_of(manifest.containers, *row[1:])) for row in some]
+            try:
+                pieces = await asyncio.gather(*(self.stores.chunks([one]) for one in wanted))
+            except UnknownMasterKey:
+                raise
+            except (Damaged, NotFound) as error:
+                raise LostListError(
+                    f"the list of the files of {self.stores.name} is unreadable: {error.message}",
+                    hint="run `threefold store scrub`; the files agent then stores the present files again",
+                ) from error
+            for (piece,) in pieces:
                 yield piece
 
     async def _read_journal(self, *, thorough: bool) -> None:
@@ -308,6 +375,13 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] |
     return None
 
 
+def set_aside(summary: Summary) -> list[int]:
+    """Return the numbers of the manifests that were set aside because their pieces were lost, in order."""
+    return sorted(
+        key.number for key in map(object_keys.parse, summary.lost) if key and key.kind == object_keys.MANIFESTS
+    )
+
+
 def _is_before(moment: Moment, time_us: int) -> bool:
     """Decide whether a moment's target time is before ``time_us``. The end of the log is before no time."""
     return moment.at is not None and microseconds(moment.at) < time_us
@@ -324,12 +398,14 @@ def _shifted(rows: Iterable[ChunkRow], by: int) -> list[ChunkRow]:
 
 
 @asynccontextmanager
-async def open_catalogue(stores: SetStores, *, settled: bool = False) -> AsyncIterator[Catalogue]:
+async def open_catalogue(
+    stores: SetStores, *, settled: bool = False, salvage: bool = False
+) -> AsyncIterator[Catalogue]:
     """Load the catalogue of a set for the duration of a ``with`` block, and close it afterwards.
 
     Raises NotFound if the set was never stored, and Unavailable or Damaged if it cannot be read.
     """
-    catalogue = Catalogue(stores, settled=settled)
+    catalogue = Catalogue(stores, settled=settled, salvage=salvage)
     try:
         await catalogue.load()
         catalogue.require_stored()

@@ -18,7 +18,7 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files import version as versions
-from threefold.storage.files.catalogue import Catalogue, newer_manifest, open_catalogue
+from threefold.storage.files.catalogue import Catalogue, newer_manifest, open_catalogue, set_aside
 from threefold.storage.files.choice import Horizon, Retention
 from threefold.storage.files.journal import read_journal
 from threefold.storage.files.notices import NoticeKind
@@ -51,12 +51,18 @@ class Compacted:
 
 
 async def compact(
-    stores: SetStores, horizon: Horizon | None = None, *, repack: bool = False, dry_run: bool = False
+    stores: SetStores,
+    horizon: Horizon | None = None,
+    *,
+    repack: bool = False,
+    dry_run: bool = False,
+    salvage: bool = False,
 ) -> Compacted:
     """Write a new manifest for a set, which replaces the previous manifest and the journal since.
 
     With a ``horizon``, versions that no kept recovery point needs are dropped, and nothing is written if nothing would
     change. With ``repack``, sparse and small packs are rewritten. ``dry_run`` only reports what would be done.
+    ``salvage`` is as in `Catalogue`, and only for the set's agent, which then has to begin a new run.
 
     Raises NotFound if the set was never stored, and Unavailable or Damaged.
     """
@@ -69,7 +75,7 @@ async def compact(
                 return Compacted(catalogue.manifest_number, False, dropped, sum(moving.values()))
     number = await stores.claim(object_keys.CLAIMS)
     try:
-        async with open_catalogue(stores, settled=True) as catalogue:
+        async with open_catalogue(stores, settled=True, salvage=salvage) as catalogue:
             dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
             moving = await asyncio.to_thread(_to_move, catalogue, repack=repack)
             await _publish(catalogue, number, await _write(catalogue, number, moving), horizon)
@@ -97,6 +103,10 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
         each for each in notices.values() if 0 < each.until_us < horizon_us and each.kind != NoticeKind.UNSEEN
     ]:
         del notices[each.identity]  # an unseen period stays, because it dates the versions that are kept
+    for lost, healed_us in list(catalogue.summary.lost.items()):
+        if 0 < healed_us < horizon_us:
+            del catalogue.summary.lost[lost]
+            dropped += 1  # its versions have expired, and their number is unknown
     if dropped:
         expired = horizon.line, horizon.lsn, horizon_us
         catalogue.summary.expired = max(expired, catalogue.summary.expired)
@@ -296,8 +306,11 @@ def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.Summary) 
     """Decide whether the manifest with this number supersedes an object that it does not name, so that it may go.
 
     ``covered`` is the manifest's summary. Claims stay. So do the slots after the end of a run, because one of them is
-    its seal (invariant 4).
+    its seal (invariant 4). A manifest that was set aside stays, with every pack that it may name.
     """
+    aside = set_aside(covered) if key.kind != object_keys.JOURNAL else []
+    if aside and (key.writer == object_keys.BY_RUN or key.number <= aside[-1]):
+        return False
     if key.kind == object_keys.JOURNAL:
         return key.index < (covered.count if key.number == covered.run else covered.ends.get(key.number, 0))
     if key.writer == object_keys.BY_RUN:

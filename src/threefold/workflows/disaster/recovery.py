@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
@@ -19,6 +20,7 @@ from threefold.engine.health.commit_wait import (
     Effect,
     effect_of,
 )
+from threefold.engine.health.integrity import read_integrity
 from threefold.engine.recover.plan.log import opened_log
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
 from threefold.engine.recover.plan.targets import Latest
@@ -40,6 +42,8 @@ async def recovery_points_of(parts: Components, note: Callable[[str], None] = la
     now, report = parts.clock.now(), await protected_server(parts, by_stores=False).last_report()
     points = await read_recovery_points(parts.stores, parts.keyring, parts.clock, note)
     points = await _with_last_moment(parts, points, report, now, note)
+    with suppress(Unavailable):
+        points = replace(points, integrity=await read_integrity(parts.stores, parts.keyring))
     if (extent := points.extent) is None or extent.declared is None:
         return points
     declared = await extent.declared.sentences(extent.system_identifier, extent.timeline)
@@ -54,7 +58,8 @@ async def points_of_all_parts(parts: Components) -> list[RecoveryPoints]:
 
     async def of_part(number: int) -> RecoveryPoints:
         extent = await read_extent(parts.stores, parts.keyring, parts.clock, hurried=True, part=number)
-        return await _with_last_moment(parts, RecoveryPoints(extent, newest.catalogue), None, parts.clock.now())
+        points = RecoveryPoints(extent, newest.catalogue, integrity=newest.integrity)
+        return await _with_last_moment(parts, points, None, parts.clock.now())
 
     earlier = {each.number for each in newest.extent.earlier} if newest.extent else set()
     numbers = sorted(earlier & {each.part for each in newest.catalogue.summaries})

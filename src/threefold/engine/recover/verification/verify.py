@@ -28,6 +28,7 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError,
 from threefold.kernel.finding import Finding
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
+from threefold.storage.quorum.recovery_reader import Extent, expected_segments
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
 from threefold.storage.vault.pack import ChunkLocation, ends, pack_key
@@ -58,7 +59,8 @@ class VerifiedSet:
 class VerifyReport:
     """What `threefold verify` has checked, and the problems that it has found.
 
-    ``damaged_pages`` has, for each snapshot, the pages that were already damaged on the server.
+    ``damaged_pages`` has, for each snapshot, the pages that were already damaged on the server. ``lost`` has the keys
+    of the objects of which no store has an intact copy.
     """
 
     snapshots: int = 0
@@ -71,6 +73,7 @@ class VerifyReport:
     problems: list[Finding] = field(default_factory=list)
     damaged_pages: dict[str, tuple[DamagedFile, ...]] = field(default_factory=dict)
     files: list[VerifiedSet] = field(default_factory=list)
+    lost: list[str] = field(default_factory=list)
 
     @property
     def restorable(self) -> bool:
@@ -130,6 +133,7 @@ async def _verify_presence(
         _report_missing_copies(report, pack_key(pack), vault.stores, presence.on, unknown=presence.unknown)
         if not presence.on and not presence.unknown:
             report.problems.append(_lost(pack, "it is on no store", used_by[pack]))
+            report.lost.append(pack_key(pack))
 
 
 async def _verify_chunks(
@@ -168,6 +172,7 @@ async def _verify_chunks(
             if copies and bad_everywhere:
                 what = f"{len(bad_everywhere)} of its chunks are damaged on every store"
                 report.problems.append(_lost(pack, what, used_by[pack]))
+                report.lost.append(pack_key(pack))
             progress.advance(1)
 
     await asyncio.gather(*(check_pack(pack, chunks) for pack, chunks in places.items()))
@@ -206,17 +211,22 @@ async def _verify_part(
 ) -> None:
     """Check that one part of the log can be replayed from each of its snapshots, and add problems to the report.
 
-    With ``deep``, its WAL is read from the oldest usable snapshot on.
+    With ``deep``, its WAL is read from the oldest usable snapshot on, and after a gap from the next snapshot on.
     """
-    start: Lsn | None = None
+    starts: list[Lsn] = []
     for summary in summaries:
         try:
             plan = choose(summaries, log.extent, Latest(), snapshot=summary.id)
-            start = plan.start if start is None else min(start, plan.start)
+            starts.append(plan.start)
         except (NotFound, BadInput) as error:
             report.problems.append(unrestorable("snapshot-without-log", snapshot_key(summary.id), error.message))
-    if start is None or not deep:
-        return
+    while deep and starts:
+        reached = await _read_log(log, min(starts), report, progress)
+        starts = [start for start in starts if start > reached]
+
+
+async def _read_log(log: OpenLog, start: Lsn, report: VerifyReport, progress: Progress) -> int:
+    """Read the WAL from ``start`` to its end, or to a problem for the report. Returns the position that it reached."""
     progress.step("verify-wal", "reading the log", total=log.extent.end - start)
     read = 0
     try:
@@ -226,7 +236,10 @@ async def _verify_part(
     except (Damaged, NotFound, Unavailable) as error:
         what = f"cannot read the log from {Lsn(start + read)} on: {error.message}"
         report.problems.append(unrestorable("unreadable", "wal", what))
+        if isinstance(log.extent, Extent) and not isinstance(error, Unavailable):
+            report.lost += next(expected_segments(log.extent, Lsn(start + read)), ())[:1]
     report.wal_bytes_read += read
+    return start + read
 
 
 def _report_missing_copies(

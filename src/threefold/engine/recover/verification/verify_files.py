@@ -31,7 +31,7 @@ from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault.presence import presence_of
 
 _OBJECTS_AT_ONCE: Final = 3
-_LOST_REMEDY: Final = "`threefold files run --store-all` stores the files that still exist again"
+_LOST_REMEDY: Final = "the files agent stores the files that still exist again"
 # What can be wrong with one store's copies: the state in the id, its words, and the remedy.
 _MISSING: Final = ("missing", "missing or incomplete", "`threefold store scrub` copies them from another store")
 _DAMAGED: Final = ("damaged", "damaged", "`threefold store scrub` replaces them from another store")
@@ -75,6 +75,8 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
         except (Damaged, Unavailable) as error:
             remedy = error.hint or "`threefold store scrub` repairs it if a store that is away has a copy"
             report.problems.append(unrestorable("unreadable", where, error.message, remedy))
+            if isinstance(error, Damaged):
+                report.lost.append(object_keys.prefix(object_keys.MANIFESTS, stores.name))
             return
         if not catalogue.summary.branches:
             found.incomplete = f"the stores have no files of {stores.name} yet"
@@ -88,6 +90,7 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
         await check.presence(needed)
         if deep:
             await check.content(needed, progress)
+        report.lost += [*catalogue.lost, *check.lost]
         for (store, (state, what, remedy)), keys in sorted(check.bad_copies.items()):
             others = f" and {plural(len(keys) - 1, 'other object')} of {stores.name} are" if keys[1:] else " is"
             report.problems.append(bad_copy(state, store, min(keys), f"it{others} {what}", remedy))

@@ -1,0 +1,126 @@
+"""Finds out which files and moments of a set are affected by objects that all stores have lost."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from itertools import pairwise
+
+from threefold.engine.files.restore_result import Listing
+from threefold.engine.health.integrity import INTACT, Damage, Gone
+from threefold.kernel.errors import Damaged, NotFound, UnknownMasterKey
+from threefold.kernel.time_text import iso
+from threefold.kernel.words import plural
+from threefold.storage.files import object_keys
+from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.compaction import needed
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Version, decode, time_of
+from threefold.storage.vault.absence import absent_objects
+
+
+@dataclass(frozen=True, slots=True)
+class LostContent:
+    """The lost chunks of a loaded catalogue. Its methods block.
+
+    ``absent`` has the keys of the objects that no store has. ``damaged`` has, for objects that exist, the chunks that
+    no store has intact.
+    """
+
+    catalogue: Catalogue
+    absent: set[str]
+    damaged: dict[str, set[bytes]]
+
+    def chunks_of(self, version: Version) -> set[bytes]:
+        """Return the names of the chunks of a version that cannot be read."""
+        places = self.catalogue.places(version.chunks).items()
+        intact = {name for name, at in places if at.key not in self.absent and name not in self.damaged.get(at.key, ())}
+        return set(version.chunks) - intact
+
+    def current_versions(self) -> Iterator[Version]:
+        """Yield the newest version of each file, if it lacks content."""
+        for version, _ in self.catalogue.select(self.catalogue.moment_at(None)):
+            if self.chunks_of(version):
+                yield version
+
+    def damage(self) -> Damage:
+        """Describe what the newest state of the set lacks, and which earlier moments are gone."""
+        name = self.catalogue.stores.name
+        files = Listing()
+        for version in self.current_versions():
+            files.add(version.path or name.encode())
+        current = ""
+        if self.catalogue.lost:
+            current = f"the stores have lost a part of the list of the files of {name}"
+        elif files.count:
+            current = f"the stores have lost {plural(files.count, 'file')} of {name} ({files.names()})"
+        return Damage(current, tuple(self._gone()), keys=tuple(sorted(self.damaged)))
+
+    def _gone(self) -> Iterator[Gone]:
+        """Yield the period whose list of files is lost, and the one that covers all lost earlier versions."""
+        name = self.catalogue.stores.name
+        if healed_us := max(self.catalogue.summary.lost.values(), default=0):
+            yield Gone("", iso(time_of(healed_us)), f"the list of the files of {name} is incomplete")
+        files = Listing()
+        times: list[int] = []
+        for _, records in self.catalogue.table.walk():
+            lost = [pair for pair in pairwise(map(decode, records)) if self.chunks_of(pair[0])]
+            if lost:
+                files.add(lost[0][0].path or name.encode())
+                times += [each.changed_us for pair in lost for each in pair]
+        if times:
+            reason = f"earlier versions of {plural(files.count, 'file')} of {name} are lost ({files.names()})"
+            yield Gone(iso(time_of(min(times))), iso(time_of(max(times))), reason)
+
+
+async def assess_set(stores: SetStores, before: Damage, suspects: Collection[str] = ()) -> Damage:
+    """Find out what a set has lost. Raises Unavailable if that is unknown.
+
+    ``suspects`` has the keys of objects that may be damaged on every store. The list of files is loaded only if there
+    is a sign of a loss.
+    """
+    try:
+        if before == INTACT and not suspects and not await _absent(stores, await needed(stores)):
+            return INTACT
+        async with open_catalogue(stores) as catalogue:
+            lost = await find_lost(catalogue, {*before.keys, *suspects})
+            return await asyncio.to_thread(lost.damage)
+    except UnknownMasterKey:
+        raise
+    except (Damaged, NotFound):
+        cause = f"the stores have lost the list of the files of {stores.name}"
+        return Damage(cause, keys=tuple(sorted({*before.keys, *suspects})))
+
+
+async def find_lost(catalogue: Catalogue, suspects: Collection[str]) -> LostContent:
+    """Ask the stores for the objects of a catalogue, and read those among the ``suspects``. Raises Unavailable."""
+    keys = (await asyncio.to_thread(catalogue.objects)).keys()
+    absent = await _absent(catalogue.stores, keys)
+    damaged = {key: await _unreadable_chunks(catalogue, key) for key in (keys & suspects) - absent}
+    return LostContent(catalogue, absent, {key: names for key, names in damaged.items() if names})
+
+
+async def _absent(stores: SetStores, keys: Collection[str]) -> set[str]:
+    """Return the packs and the entries among ``keys`` that no store has."""
+    found: set[str] = set()
+    for kind in (object_keys.PACKS, object_keys.JOURNAL):
+        prefix = object_keys.prefix(kind, stores.name)
+        found |= await absent_objects(stores.stores, prefix, [(key,) for key in keys if key.startswith(prefix)])
+    return found
+
+
+async def _unreadable_chunks(catalogue: Catalogue, key: str) -> set[bytes]:
+    """Return the names of the chunks in the object ``key`` that no store has intact."""
+    lost: set[bytes] = set()
+    statement = "SELECT name FROM chunks WHERE container = ? ORDER BY offset"
+    for index in [index for index, each in enumerate(catalogue.containers) if each.key == key]:
+        rows = await asyncio.to_thread(catalogue.table.query, statement, index)
+        for (name,) in rows:
+            try:
+                await catalogue.stores.chunks([(name, catalogue.place(name))])
+            except UnknownMasterKey:
+                raise
+            except (Damaged, NotFound):
+                lost.add(name)
+    return lost

@@ -1,0 +1,113 @@
+"""Finds out which snapshots and moments of the database are affected by objects that all stores have lost."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import groupby
+from operator import attrgetter
+
+from threefold.engine.health.integrity import INTACT, Damage, Gone
+from threefold.engine.recover.plan.replay_plan import segment_begin, usable_snapshots
+from threefold.kernel.errors import Damaged, NotFound, UnknownMasterKey
+from threefold.kernel.time_text import iso
+from threefold.kernel.words import plural
+from threefold.storage.quorum.object_keys import WAL
+from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.absence import absent_objects
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest, Summary
+from threefold.storage.vault.revisions import original
+
+
+async def assess_database(vault: Vault, before: Damage, suspects: Collection[str]) -> Damage:
+    """Find out what the database has lost. Raises Unavailable if that is unknown.
+
+    ``suspects`` has the keys of objects that may be damaged on every store. All manifests are read only if there is
+    a sign of a loss in a sample: the oldest snapshot, which a lifecycle rule affects first, and the newest two.
+    """
+    try:
+        extent = await read_extent(vault.stores, vault.keyring, vault.clock, hurried=True)
+    except UnknownMasterKey:
+        raise
+    except NotFound:
+        return before  # the protection reports that there is no log
+    except Damaged as error:
+        return Damage(f"the log is unreadable ({error.message})", keys=tuple(sorted(suspects)))
+    search = _Search(vault, extent, frozenset(suspects))
+    catalogue = await vault.catalogue()
+    summaries = catalogue.summaries
+    if catalogue.damaged and not usable_snapshots(summaries, extent):
+        return Damage("no snapshot has a readable manifest", keys=tuple(sorted(suspects)))
+    sample = [*summaries[:1], *summaries[1:][-2:]]
+    if before == INTACT and not suspects and not await search.reasons(sample):
+        return INTACT
+    reasons = await search.reasons(summaries)
+    if not reasons:
+        return INTACT
+    summaries = (await vault.catalogue()).summaries  # prune deletes a manifest before what it names
+    snapshots = {original(each.id): reasons[each.id] for each in summaries if each.id in reasons}
+    newest = [original(each.id) for each in usable_snapshots(summaries, extent)[-1:] if each.id in reasons]
+    current = f"the newest snapshot is not usable, because {snapshots[newest[0]]}" if newest else ""
+    return Damage(current, tuple(_gone(summaries, reasons)), snapshots, tuple(sorted(search.damaged)))
+
+
+def _gone(summaries: Sequence[Summary], reasons: Mapping[str, str]) -> Iterator[Gone]:
+    """Yield, for each part of the log, the period before its first intact snapshot. Later moments can start there."""
+    for _, of_part in groupby(summaries, attrgetter("part")):
+        first = next(of_part)
+        if first.id in reasons:
+            later = summaries[summaries.index(first) :]
+            until = next((iso(each.stopped) for each in later if each.id not in reasons), "")
+            yield Gone(iso(first.stopped), until, "the stores have lost data of the database")
+
+
+class _Search:
+    """Looks for the lost objects of snapshots. ``damaged`` collects the suspects that exist and affect one."""
+
+    def __init__(self, vault: Vault, extent: Extent, suspects: frozenset[str]) -> None:
+        """Prepare the search without sending a request."""
+        self.damaged: set[str] = set()
+        self._vault = vault
+        self._extent = extent
+        self._suspects = suspects
+
+    async def reasons(self, summaries: Collection[Summary]) -> dict[str, str]:
+        """Return why a snapshot is not usable, by id, for those that have lost something."""
+        found = {each.id: await self._lost_packs(each) or await self._lost_log(each) for each in summaries}
+        return {snapshot: reason for snapshot, reason in found.items() if reason}
+
+    async def _lost_packs(self, summary: Summary) -> str:
+        """Say what the snapshot itself has lost, or return ""."""
+        try:
+            manifest = await self._vault.any_revision(summary.id)
+        except UnknownMasterKey:
+            raise
+        except (Damaged, NotFound):
+            return "the stores have lost its manifest"
+        keys = manifest.pack_keys()
+        lost = await absent_objects(self._vault.stores, packs.PREFIX, [(key,) for key in keys])
+        for key in self._suspects.intersection(keys) - lost:
+            if await self._lacks_chunks(manifest, key.rpartition("/")[2]):
+                self.damaged.add(key)
+                lost.add(key)
+        return f"the stores have lost {plural(len(lost), 'object')} with its data" if lost else ""
+
+    async def _lacks_chunks(self, manifest: Manifest, pack: str) -> bool:
+        """Decide whether the snapshot needs a chunk of this pack that no answering store has intact."""
+        chunks = {name: place for name, place in manifest.known().items() if place.pack == pack}
+        for store in self._vault.stores:
+            bad = await self._vault.bad_chunks(store, pack, chunks)
+            if isinstance(bad, set):
+                chunks = {name: chunks[name] for name in bad}
+        return bool(chunks)
+
+    async def _lost_log(self, summary: Summary) -> str:
+        """Say whether the log after a snapshot of the newest part has a gap, or return ""."""
+        if summary.part != self._extent.part:
+            return ""
+        segments = list(expected_segments(self._extent, segment_begin(summary)))
+        absent = await absent_objects(self._vault.stores, WAL, segments)
+        damaged = self._suspects.intersection(key for keys in segments for key in keys) - absent
+        self.damaged |= damaged
+        return "the stores have lost a part of the log after it" if absent or damaged else ""

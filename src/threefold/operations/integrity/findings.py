@@ -1,0 +1,49 @@
+"""Turns the record of lost data into findings. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from datetime import datetime
+
+from threefold.engine.health.integrity import DATABASE, FILES, OTHER, STORE, Damage, Gone, Integrity
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.words import moment
+
+
+def integrity_findings(record: Integrity, sets: Collection[str], stores: Collection[str]) -> list[Finding]:
+    """Return what scrubs, verifications and snapshots have found, given the names of today's sets and stores."""
+    findings: list[Finding] = []
+    for subject, damage in sorted(record.subjects.items()):
+        if damage.current:
+            findings += _of_newest_state(subject, damage, sets, stores)
+        elif damage.gone:
+            cause = "; ".join(map(describe_gone, damage.gone))
+            findings.append(Finding(f"moments-lost/{subject}", Severity.NOTE, cause, "see `threefold list`"))
+    return findings
+
+
+def describe_gone(gone: Gone) -> str:
+    """Say which moments are gone, and why."""
+    ends = {"from": gone.since, "until": gone.until}
+    period = " ".join(f"{word} {moment(datetime.fromisoformat(at))}" for word, at in ends.items() if at)
+    return f"moments {period}{'' if gone.until else ' on'} are gone or incomplete: {gone.reason}"
+
+
+def _of_newest_state(subject: str, damage: Damage, sets: Collection[str], stores: Collection[str]) -> Iterator[Finding]:
+    """Yield the finding for damage that is not healed. That of a former set or store is no fault."""
+    name = subject.partition("/")[2]
+    if subject == DATABASE:
+        remedy = "a new snapshot is taken automatically; if this stays, run `threefold snapshot`"
+        yield Finding(f"data-lost/{subject}", Severity.CRITICAL, damage.current, remedy, "a recovery would fail")
+    elif subject.startswith(FILES) and name in sets:
+        remedy = "the files agent stores them again; if this stays, see its log and `threefold verify`"
+        yield Finding(f"data-lost/{subject}", Severity.CRITICAL, damage.current, remedy, "a recovery would lack files")
+    elif subject.startswith(FILES):
+        yield Finding(f"moments-lost/{subject}", Severity.NOTE, damage.current, "see `threefold list`")
+    elif subject.startswith(STORE) and name in stores:
+        remedy = "run `threefold store scrub`: it repairs the copy, or says why it cannot"
+        yield Finding(f"{damage.found_by}-failed/{name}", Severity.WARNING, damage.current, remedy, "a copy is missing")
+    elif subject == OTHER:
+        yield Finding(
+            "scrub-failed", Severity.WARNING, damage.current, "run `threefold store scrub`, and follow its hint"
+        )

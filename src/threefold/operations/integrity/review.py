@@ -1,0 +1,70 @@
+"""Brings the record of lost data up to date after a scrub, a verification or a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, replace
+
+from threefold.engine.files.lost_content import assess_set
+from threefold.engine.health.integrity import (
+    DATABASE,
+    FILES,
+    INTACT,
+    Damage,
+    read_integrity,
+    record_integrity,
+)
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.operations.integrity.database import assess_database
+from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.vault.chunk_store import Vault
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What a command has found (evidence.py).
+
+    ``lost`` has, by subject, the keys of which no store had an intact copy. ``results`` is recorded as it is.
+    ``replaces`` names the commands whose earlier results it has checked again. With ``is_complete``, it has read every
+    copy of every object.
+    """
+
+    lost: Mapping[str, Collection[str]] = field(default_factory=dict)
+    results: Mapping[str, Damage] = field(default_factory=dict)
+    replaces: Collection[str] = ()
+    is_complete: bool = False
+
+
+async def review(vault: Vault, warn: Callable[[str], None], evidence: Evidence | None = None) -> None:
+    """Assess the database and each set of files, and record the results.
+
+    A failure does not fail the command that has done its own work: ``warn`` gets the reason.
+    """
+    evidence = evidence or Evidence()
+    try:
+        before = await read_integrity(vault.stores, vault.keyring)
+        found = {name: INTACT for name, each in before.subjects.items() if each.found_by in evidence.replaces}
+        found |= evidence.results
+        for subject in (DATABASE, *(FILES + name for name in await stored_sets(vault.stores, vault.clock))):
+            found[subject] = await _assess(vault, subject, before.of(subject), evidence)
+        # An unchanged result is left out, because a healer may have recorded a newer one meanwhile.
+        if changed := {subject: damage for subject, damage in found.items() if damage != before.of(subject)}:
+            await record_integrity(vault.stores, vault.keyring, vault.clock, changed)
+    except ThreefoldError as error:
+        warn(f"cannot record for `threefold status` whether stored data is lost: {error.message}")
+
+
+async def _assess(vault: Vault, subject: str, before: Damage, evidence: Evidence) -> Damage:
+    """Find out what one subject has lost. If the stores cannot tell, a lost object counts as needed now."""
+    lost = evidence.lost.get(subject, ())
+    suspects = {*lost} if evidence.is_complete else {*lost, *before.keys}
+    try:
+        if subject == DATABASE:
+            return await assess_database(vault, before, suspects)
+        stores = SetStores(vault.stores, vault.keyring, vault.clock, subject.removeprefix(FILES))
+        return await assess_set(stores, before, suspects)
+    except Unavailable:
+        if not lost:
+            return before
+        cause = f"no store that answers has an intact copy of {min(lost)}"
+        return replace(before, current=cause, keys=tuple(sorted(suspects)))

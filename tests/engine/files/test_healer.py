@@ -1,0 +1,135 @@
+"""A running agent sends again what all stores have lost."""
+
+import os
+from datetime import timedelta
+
+import pytest
+
+from tests.support.storage.files import keeping, memory_set, stored_contents, write_files
+from tests.support.storage.scrubbing import damage
+from tests.support.waiting import until
+from threefold.engine.files.lost_content import assess_set
+from threefold.engine.health import integrity, integrity_signal
+from threefold.engine.health.integrity import FILES, INTACT, read_integrity, record_integrity
+from threefold.kernel.errors import ThreefoldError
+from threefold.storage.files import packing
+from threefold.storage.files.catalogue import LostListError
+from threefold.storage.files.choice import Horizon
+from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
+
+CONTENT = {"a": os.urandom(50_000), "folder/b": os.urandom(9000)}
+
+
+@pytest.fixture
+def stores(monkeypatch, tmp_path):
+    monkeypatch.setattr(packing, "_INLINE_BYTES", 0)
+    monkeypatch.setattr(integrity, "_READ_BACK_S", 0)
+    monkeypatch.setattr(integrity_signal, "_TICK_S", 0.01)
+    monkeypatch.setattr(integrity_signal, "_FIRST_RETRY_S", 0.05)
+    write_files(tmp_path, CONTENT)
+    return memory_set(f"set-{os.getpid()}")  # the name is part of a socket's address
+
+
+def lose(stores, prefix="files/packs/", how="removed"):
+    lost = {key: body for key, body in stores.stores["S1"].objects.items() if key.startswith(prefix)}
+    for store in stores.stores.values():
+        for key in lost:
+            damage(store, key, how)
+    return lost
+
+
+async def report(stores, suspects=()):
+    found = await assess_set(stores.another(), INTACT, suspects)
+    await record_integrity(stores.stores, stores.keyring, stores.clock, {FILES + stores.name: found})
+    return found
+
+
+async def healed(stores):
+    async def recorded():
+        return (await read_integrity(stores.stores, stores.keyring)).of(FILES + stores.name)
+
+    async def is_healed():
+        return not (await recorded()).current
+
+    await until(is_healed, "the end of the loss")
+    return await recorded()
+
+
+async def deletable(stores):
+    return unneeded(stores.name, *await settled_manifest(stores), stores.stores["S1"].objects)
+
+
+@pytest.mark.parametrize(("how", "files"), [("removed", "2 files"), ("middle byte", "1 file")])
+async def test_lost_content_is_sent_again_and_heals_earlier_moments(stores, tmp_path, how, files):
+    async with keeping(stores, tmp_path, heals=True) as running:
+        earlier = await running.commit()
+        lost = lose(stores, how=how)
+        assert f"have lost {files} of" in (await report(stores, () if how == "removed" else lost)).current
+        assert await healed(stores) == INTACT
+    assert await stored_contents(stores, earlier) == CONTENT
+    assert lost.keys().isdisjoint(await needed(stores))
+
+
+async def test_an_agent_on_another_host_heals_after_wal_and_names_what_is_gone(stores, tmp_path, monkeypatch):
+    monkeypatch.setattr(integrity, "announce", lambda *_: None)
+    monkeypatch.setattr(integrity_signal, "POLL_S", 0)
+    async with keeping(stores, tmp_path, heals=True) as running:
+        write_files(tmp_path, {"a": b"new"})
+        await running.commit()
+        lose(stores)
+        await report(stores)
+        await running.commit()
+        (gone,) = (await healed(stores)).gone
+    assert gone.reason == f"earlier versions of 1 file of {stores.name} are lost (a)"
+    assert gone.since < gone.until
+    assert await stored_contents(stores) == CONTENT | {"a": b"new"}
+
+
+async def test_after_a_lost_entry_the_next_run_stores_all_files(stores, tmp_path):
+    async with keeping(stores, tmp_path, heals=True) as running:
+        write_files(tmp_path, {"c": b"new"})
+        await running.commit()
+        lose(stores, f"files/journal/{stores.name}/00000001/000000000001")
+        await report(stores)
+        with pytest.raises(ThreefoldError, match="all are stored again"):
+            await running.until(lambda: False, "the end of the run")
+    async with keeping(stores, tmp_path, running.primary, heals=True):
+        assert (await healed(stores)).gone
+    assert await stored_contents(stores) == CONTENT | {"c": b"new"}
+
+
+@pytest.mark.parametrize(("noticed", "then"), [("while running", "returns"), ("at the start", "expires")])
+async def test_a_lost_list_is_set_aside_until_it_returns_or_expires(stores, tmp_path, noticed, then):
+    async with keeping(stores, tmp_path, heals=noticed == "while running") as running:
+        earlier = await running.commit()
+        write_files(tmp_path, {"a": b"new"})
+        await running.commit()
+        await compact(stores.another())
+        lost = lose(stores)
+        assert "list of the files" in (await report(stores)).current
+        if noticed == "while running":
+            with pytest.raises(ThreefoldError, match="all are stored again"):
+                await running.until(lambda: False, "the end of the run")
+    if noticed == "at the start":
+        with pytest.raises(LostListError):
+            async with keeping(stores, tmp_path, running.primary):
+                pass
+    async with keeping(stores, tmp_path, running.primary, heals=True) as running:
+        (gone,) = (await healed(stores)).gone
+        now = await running.commit()
+    assert (gone.since, await stored_contents(stores)) == ("", CONTENT | {"a": b"new"})
+
+    old = f"files/manifests/{stores.name}/00000001"
+    await compact(stores.another())
+    assert not unneeded(stores.name, *await settled_manifest(stores), [old, *lost])
+    if then == "returns":
+        for store in stores.stores.values():
+            store.objects |= lost
+        assert await stored_contents(stores, earlier) == CONTENT
+        await compact(stores.another())
+        assert await stored_contents(stores, earlier) == CONTENT
+    else:
+        await compact(stores.another(), Horizon(now.line, now.end, now.at + timedelta(hours=1)))
+    assert old in await deletable(stores)
+    assert await assess_set(stores.another(), INTACT, lost) == INTACT
+    assert await stored_contents(stores) == CONTENT | {"a": b"new"}

@@ -1,0 +1,85 @@
+"""The results of a scrub and of a verification become findings, which end when the data is stored again."""
+
+import asyncio
+
+import pytest
+
+from tests.support.storage.file_history import SilentStore
+from tests.support.storage.scrubbing import damage, scrub
+from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, create_stored_data, keys_of
+from threefold.engine.health.integrity import DATABASE, KEY, Damage, read_integrity, record_integrity
+from threefold.engine.health.integrity_signal import POLL_S, keep_healed
+from threefold.engine.recover.plan.log import open_quorum_log
+from threefold.engine.recover.verification.verify import verify_stored
+from threefold.kernel.progress import NoProgress
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.integrity.evidence import of_scrub, of_verification
+from threefold.operations.integrity.findings import integrity_findings
+from threefold.operations.integrity.review import review
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
+
+async def findings_after(command, here, warn=pytest.fail):
+    evidence = None
+    if command == "scrub":
+        evidence = of_scrub(await scrub(here), None)
+    elif command == "verify":
+        log = await open_quorum_log(here.stores, KEYRING, CLOCK, lambda _: None)
+        evidence = of_verification(await verify_stored(here.vault(), log, NoProgress(), deep=True), deep=True)
+    await review(here.vault(), warn, evidence)
+    return [each.id for each in integrity_findings(await read_integrity(here.stores, KEYRING), (), NAMES)]
+
+
+@pytest.mark.parametrize("prefix", ["packs", "wal"])
+@pytest.mark.parametrize(("command", "how"), [("snapshot", "removed"), ("scrub", "cut"), ("verify", "middle byte")])
+async def test_a_loss_is_a_finding_until_the_objects_are_back(command, how, prefix):
+    here = await create_stored_data()
+    assert await findings_after(command, here) == []
+    assert KEY not in here.stores["S1"].objects
+    keys = keys_of(here.stores, prefix)
+    whole = {key: here.stores["S1"].objects[key] for key in (keys[:-1] if prefix == "wal" else keys)}
+    for store in here.stores.values():
+        for key in whole:
+            damage(store, key, how)
+    assert await findings_after(command, here) == ["data-lost/database"]
+    assert await findings_after("snapshot", here) == ["data-lost/database"]
+    here.stores["S1"].objects |= whole
+    here.stores["S2"].objects |= whole
+    assert await findings_after("scrub", here) == []
+
+
+async def test_a_damaged_copy_is_a_finding_until_a_scrub_repairs_it():
+    here = await create_stored_data()
+    damage(here.stores["S2"], keys_of(here.stores, "packs")[0], "middle byte")
+    assert await findings_after("verify", here) == ["verify-failed/S2"]
+    assert await findings_after("snapshot", here) == ["verify-failed/S2"]
+    assert await findings_after("scrub", here) == []
+
+
+async def test_a_pack_that_only_one_answering_store_has_is_not_lost():
+    here = await create_stored_data()
+    for key in keys_of(here.stores, "packs"):
+        damage(here.stores["S1"], key, "removed")
+    here.stores["S2"] = SilentStore("S2")
+    assert await findings_after("snapshot", here) == []
+
+
+async def test_two_writers_keep_each_others_results():
+    here = await create_stored_data()
+    subjects = {DATABASE, "files/uploads"}
+    await asyncio.gather(*(record_integrity(here.stores, KEYRING, CLOCK, {each: Damage("lost")}) for each in subjects))
+    assert (await read_integrity(here.stores, KEYRING)).subjects.keys() == subjects
+
+
+async def test_without_wal_the_record_is_read_only_at_the_start():
+    reads = []
+
+    async def heal():
+        reads.append(CLOCK.monotonic())
+        return True
+
+    task = asyncio.create_task(keep_healed("idle", heal, lambda: 1, KEYRING, CLOCK))
+    await CLOCK.sleep(3 * POLL_S)
+    await cancel_and_wait(task)
+    assert len(reads) == 1
