@@ -11,7 +11,7 @@ class Severity(StrEnum):
     """How much a finding matters, from the least to the most."""
 
     OK = "ok"  # the check has passed
-    NOTE = "note"  # worth knowing, and no reason for an alert
+    NOTE = "note"  # worth knowing, and no fault
     WARNING = "warning"
     UNKNOWN = "unknown"  # it could not be measured whether commits are protected
     CRITICAL = "critical"
@@ -31,7 +31,8 @@ class Finding:
     the user, and ``remedy`` what solves it. ``subject`` is a label for a table, such as "store S1". ``since_s`` says
     for how long the finding has applied, if that is known.
 
-    An alert waits for [alerts] delay, or for ``min_delay_s`` if that is longer. With ``at_once``, it does not wait.
+    An alert waits for [alerts] delay, or for ``min_delay_s`` if that is longer. With ``at_once``, it does not wait. A
+    note with ``min_delay_s`` is a reminder: it raises an alert after that time.
     """
 
     id: str
@@ -53,6 +54,11 @@ class Finding:
     def text(self) -> str:
         """Return the cause and the consequence as one line."""
         return f"{self.cause}: {self.consequence}" if self.consequence else self.cause
+
+    @property
+    def is_reminder(self) -> bool:
+        """Return whether this is a note that raises an alert once it has lasted."""
+        return self.severity is Severity.NOTE and self.min_delay_s > 0
 
     @property
     def is_fault(self) -> bool:

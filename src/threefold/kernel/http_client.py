@@ -134,6 +134,19 @@ def send_blocking(request: Request, timeout_s: float) -> Response:
     return _Exchange(request, timeout_s).run()
 
 
+def try_connection(request: Request, timeout_s: float) -> None:
+    """Connect to the request's server or proxy, verify its certificate, and close. Blocks, and raises NotSent."""
+    server = urlsplit(_proxy_for(request) or request.url)
+    secure = server.scheme == "https"
+    try:
+        with socket.create_connection((server.hostname, server.port or (443 if secure else 80)), timeout_s) as link:
+            if secure:
+                tls = request.tls or ssl.create_default_context()
+                tls.wrap_socket(link, server_hostname=server.hostname).close()
+    except OSError as error:
+        raise NotSent(error.strerror or type(error).__name__, error) from None
+
+
 def timed_out(timeout_s: float) -> NoAnswer:
     """Build the error for a request that had no response within ``timeout_s``."""
     return NoAnswer(f"{Fault.TIMEOUT} within {timeout_s:g} s")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 
@@ -12,7 +13,7 @@ from threefold.assembly.settings.alerts import REFERENCE_PREFIXES
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.values import is_address
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.oauth import Tokens
 from threefold.operations.monitoring.channels import Channel, deliver
 from threefold.operations.monitoring.mail import MailServer
@@ -54,15 +55,45 @@ def heartbeat_url(settings: Settings) -> str | None:
     return address and _url(settings, "heartbeat", address)
 
 
+def unreadable_secrets(settings: Settings) -> dict[str, ThreefoldError]:
+    """Return the error for each receiver that needs a secret which cannot be read."""
+    alerts = settings.alerts
+
+    def read_login() -> None:
+        _mail_server(settings, None)
+        if alerts.oauth:
+            credentials_of(settings, alerts.oauth, None)
+
+    readers: dict[str, Callable[[], object]] = dict.fromkeys(alerts.email, read_login)
+    readers["heartbeat"] = partial(heartbeat_url, settings)
+    if alerts.webhook is not None:
+        readers["webhook"] = partial(_webhook, settings, alerts.webhook)
+    errors = {}
+    for receiver, read in readers.items():
+        try:
+            read()
+        except ThreefoldError as error:
+            errors[receiver] = error
+    return errors
+
+
 def check_secrets(settings: Settings) -> None:
     """Check that every secret of [alerts] can be read. Raises BadInput or Refused."""
-    heartbeat_url(settings)
-    if settings.alerts.webhook is not None:
-        _webhook(settings, settings.alerts.webhook)
-    if settings.alerts.email:
-        _mail_server(settings, None)
-    if settings.alerts.oauth:
-        credentials_of(settings, settings.alerts.oauth, None)
+    for error in unreadable_secrets(settings).values():
+        raise error
+
+
+def connection_tests(settings: Settings) -> dict[str, Callable[[], None]]:
+    """Return for each receiver a function that goes as far as it can without a message. It blocks and raises."""
+    tokens = _tokens(settings)
+
+    def mail(recipient: str) -> None:
+        _mail_server(settings, tokens).try_recipient(recipient)
+
+    tests: dict[str, Callable[[], None]] = {address: partial(mail, address) for address in settings.alerts.email}
+    if (webhook := settings.alerts.webhook) is not None:
+        tests["webhook"] = lambda: _webhook(settings, webhook).try_connection()
+    return tests
 
 
 def _url(settings: Settings, key: str, address: str) -> str:

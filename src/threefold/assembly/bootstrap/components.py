@@ -14,6 +14,7 @@ from itertools import combinations
 from pathlib import Path
 
 from threefold.assembly.bootstrap.guard import dsn_outside_switch
+from threefold.assembly.bootstrap.in_use import fingerprints
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.no_credentials import (
     StoreWithoutCredentials,
@@ -111,7 +112,7 @@ async def open_parts(
         recorder = TrafficRecorder(verb, stores, health, keyring, clock)
         keeping = asyncio.create_task(recorder.run())
         try:
-            async with registered(verb, stores, keyring, clock):
+            async with registered(verb, stores, keyring, clock, fingerprints(verb, settings, keyring)):
                 yield Components(settings, clock, stores, health, keyring, recorder, membership, all_stores)
         finally:
             await cancel_and_wait(keeping)

@@ -9,10 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from threefold.engine.health.judgement import degraded
 from threefold.engine.health.loss import LossState, remedy
 from threefold.engine.health.protection import Protection
-from threefold.kernel.finding import Finding, Severity
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import protected_text, state_text, with_start
 
@@ -26,12 +24,8 @@ _CODES: Final = {
 
 
 def of_one(status: ProtectionStatus) -> tuple[str, int]:
-    """The line and the exit code. An overdue or failed drill leaves the protection intact, but gives a WARNING.
-
-    A loss is CRITICAL until a person accepts it.
-    """
-    drills = [Finding(each.id, Severity.WARNING, f"{each.text} (hint: {each.remedy})") for each in status.drill_faults]
-    assessment = degraded(status.assessment, drills)
+    """The line and the exit code. A loss is CRITICAL until a person accepts it."""
+    assessment = status.assessment
     code, word = _CODES[Protection.UNPROTECTED if status.has_open_loss else assessment.protection]
     text = "; ".join(with_start(reason, status.at) for reason in assessment.reasons) or protected_text(status)
     text = "nobody can save: " * assessment.nobody_can_save + text
@@ -43,13 +37,10 @@ def of_one(status: ProtectionStatus) -> tuple[str, int]:
 def of_all(systems: Sequence[ProtectionStatus]) -> tuple[str, int]:
     """The line and the exit code for many systems, which are given with the worst first."""
     states = [each.assessment.protection for each in systems]
-    with_drill_fault = [each.system for each in systems if each.drill_faults]
     others = [f"{each.system} {state_text(each.assessment)}" for each in systems if each.assessment.reasons]
-    others += [f"{name} has an overdue or failed drill" for name in with_drill_fault]
     with_loss = [f"{each.system} has lost commits" for each in systems if each.has_open_loss]
     others = with_loss + others
-    worst = Protection.DEGRADED if with_drill_fault and states[0] is Protection.PROTECTED else states[0]
-    code, word = _CODES[Protection.UNPROTECTED if with_loss else worst]
+    code, word = _CODES[Protection.UNPROTECTED if with_loss else states[0]]
     named = others[:_NAMED_SYSTEMS] + ([f"{len(others) - _NAMED_SYSTEMS} more"] if others[_NAMED_SYSTEMS:] else [])
     text = ", ".join([*named, f"{states.count(Protection.PROTECTED)} of {len(states)} systems protected"])
     data = " ".join(f"{state}={states.count(state)};;;0;{len(states)}" for state in Protection)

@@ -323,7 +323,7 @@ class ExistingPrimarySteps:
         findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
         for finding in findings:
             self._output.warn(text.finding(finding))
-        failed = [each["name"] for each in findings if each["level"] == "failed"]
+        failed = [each["name"] for each in findings if each["level"] == "failed" and each["required"]]
         # A disaster may have taken a store with the primary. Two stores continue a log, but a new one needs three.
         if any(name.startswith(_OF_A_STORE) for name in failed) and refuse and await _has_log(stack):
             failed = [name for name in failed if not name.startswith(_OF_A_STORE)]

@@ -36,7 +36,7 @@ class Row:
 
 def row_of(status: ProtectionStatus, snapshot: facts.Fact) -> Row:
     headline, assessment = wording.headline(status), status.assessment
-    rank = not headline.alarm, GRAVEST.index(assessment.protection), not (status.drill_faults or status.applications)
+    rank = not headline.alarm, GRAVEST.index(assessment.protection), not status.applications
     shown = facts.rpo(status), snapshot, facts.last_drill(status)
     return Row(status.system, rank, headline, assessment.holds, *shown)
 

@@ -1,20 +1,11 @@
-"""Checks what would stop the business later: a wait that nothing ends, and what expires or fills up. Pure."""
+"""Checks what would stop the business later: a wait that nothing ends. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 
-from threefold.engine.health.forecast import Forecast
 from threefold.engine.health.primary_facts import Facts
 from threefold.kernel.finding import Finding, Severity
-
-
-def of_forecast(forecast: Forecast) -> Iterator[Finding]:
-    """Turn each predicted failure of a forecast, such as an expiring certificate, into a warning."""
-    for subject, reason in forecast.items():
-        if reason is not None:
-            yield replace(reason, severity=Severity.WARNING, subject=subject.partition("/")[0])
 
 
 def of_guard(facts: Facts, awaited: int) -> Iterator[Finding]:

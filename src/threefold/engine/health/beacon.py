@@ -20,6 +20,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from threefold.engine.health.agent_links import AgentLink
+from threefold.engine.health.checks import Results, from_record, to_record
 from threefold.engine.health.commit_wait import (
     CommitReport,
     problem_from_record,
@@ -99,6 +100,7 @@ class LeaderStatus:
     history: History | None = None
     idle_s: float = 0.0  # the leader is idle: its next beacon may take this long
     paused_s: float = 0.0  # the part of ``accepted_s`` in which the leader was idle, and tried no write
+    checks: Results = field(default_factory=dict)  # a later field; only faults and notes are stored
 
 
 def leader_record(status: LeaderStatus) -> dict[str, Any]:
@@ -114,6 +116,9 @@ def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
     record = leader_record(status) | {"settled": str(status.settled), "received": str(status.received)}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
     later |= {name: value for name in _IDLE_FIELDS if (value := record.pop(name))}
+    del record["checks"]
+    if found := to_record(status.checks):
+        later["checks"] = found
     if status.history is None:
         del later["history"]
     record["timeline"] = line_of(status.part, status.timeline)
@@ -143,6 +148,7 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
         record["voters"] = tuple(record["voters"])
     if record.get("history") is not None:
         record["history"] = History(**known_fields(History, record["history"]))
+    record["checks"] = from_record(record.get("checks", {}))
     return LeaderStatus(**known_fields(LeaderStatus, record))
 
 

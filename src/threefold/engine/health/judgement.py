@@ -9,10 +9,11 @@ loss.py and forecast.py; this module combines them.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from threefold.engine.health.acceptance import accepts
 from threefold.engine.health.active_site import GUARD_SESSION
 from threefold.engine.health.commit_wait import (
     GOES_ON,
@@ -100,7 +101,8 @@ class Core:
 class Surroundings:
     """What was observed apart from the path of a commit: files, losses, other hosts, and further faults.
 
-    ``faults`` are those that leave commits protected. ``losses`` is None if they are unknown.
+    ``faults`` are the findings of the checks and of the sites, which [system] ``accept`` can name. ``losses`` is None
+    if they are unknown.
     """
 
     setup: Setup = Setup()
@@ -110,6 +112,7 @@ class Surroundings:
     hosts: Sequence[HostState] = ()
     copy: Copy | None = None
     left_out: Sequence[LeftOut] = ()
+    accept: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,19 +120,23 @@ class Health:
     """The judgement of a system, in three scopes.
 
     The user sees ``whole``. ``database`` leaves out the files, and ``commits`` leaves out all that has an alert of its
-    own.
+    own. The findings in ``accepted`` and ``notes`` change no state.
     """
 
     whole: Assessment
     database: Assessment
     commits: Assessment
+    accepted: tuple[Finding, ...] = ()
+    notes: tuple[Finding, ...] = ()
 
 
 def judge(core: Core, around: Surroundings) -> Health:
     """Combine all observations of a system into its state, with the reasons and the advice for the user."""
     commits = _of_commits(core)
-    faults = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
-    database = degraded(commits, faults)
+    findings = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
+    accepted = tuple(each for each in findings if each.is_fault and accepts(around.accept, each))
+    faults = [each for each in findings if each.is_fault and each not in accepted]
+    database = degraded(commits, [each for each in faults if each.severity is not Severity.CRITICAL])
     database = around.copy.added_to(database) if around.copy else database
     several = [
         Finding("writable-servers", Severity.CRITICAL, each.message, each.hint)
@@ -137,8 +144,21 @@ def judge(core: Core, around: Surroundings) -> Health:
     ]
     added = several + ([_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses))
     whole = _lacking(with_files(database, around.files), around.left_out)
-    found = (_with(whole, added), _with(database, added), _with(commits, several))
-    return Health(*(_concluded(each, core, around) for each in found))
+    critical = [each for each in faults if each.severity is Severity.CRITICAL]
+    return Health(
+        whole=_concluded(_with(_followed_by(whole, critical), added), core, around),
+        database=_concluded(_with(_followed_by(database, critical), added), core, around),
+        commits=_concluded(_with(commits, several), core, around),
+        accepted=accepted,
+        notes=tuple(each for each in findings if each.severity is Severity.NOTE),
+    )
+
+
+def _followed_by(assessment: Assessment, critical: Sequence[Finding]) -> Assessment:
+    """Add the critical findings of checks, after the reasons for which commits wait or are unprotected."""
+    if not critical:
+        return assessment
+    return Assessment(Protection.UNPROTECTED, False, gravest_first((*assessment.reasons, *critical)))
 
 
 def degraded(assessment: Assessment, reasons: Sequence[Finding]) -> Assessment:

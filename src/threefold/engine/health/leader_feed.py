@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from math import inf
 
+from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import WAKE_S, LeaderStatus, sequence
+from threefold.engine.health.checks import Results
 from threefold.engine.health.protection import LEADER_SILENT_S
 from threefold.kernel.finding import Finding
 from threefold.kernel.majority import QUORUM
@@ -27,6 +29,9 @@ class LeaderFeed:
         self.read_at = -inf  # the last attempt to read the beacon
         self.archives = True  # false once the leader has seen that archive_mode is off
         self.not_production: Finding | None = None  # set while this process's primary is a copy, or replaced
+        self.primary: PrimaryAddress | None = None  # the one for which this process has last led
+        self.checks: Results = {}  # what this process has found as the leader, for its beacon
+        self.checks_asked_at = -inf  # when `threefold check` last asked the leader to repeat them
         self._own = False
         self._idle_since = inf
         self._slot_bytes: float | None = None

@@ -23,8 +23,9 @@ from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/wake-up"
+CHECK_SESSION: Final = "threefold check again"  # it also makes the leader repeat its checks
 # While the primary has a session with one of these names, the leader is not idle. Earlier builds use them too.
-SESSIONS: Final = ("threefold status", "threefold snapshot", "threefold sentinel", "threefold wait")
+SESSIONS: Final = ("threefold status", "threefold snapshot", "threefold sentinel", "threefold wait", CHECK_SESSION)
 ANSWER_S: Final = 4.0  # allows for the leader's next check for requests, and for its write of the beacon
 OTHER_COPIES_S: Final = 1.0
 _FORMAT: Final = DocumentFormat("wake-up")

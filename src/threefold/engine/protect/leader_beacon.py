@@ -238,10 +238,12 @@ class LeaderBeacon:
             accepted_s=self._writes.ages(now),
             voters=tuple(epoch.appender.queues),
             history=self._history(oldest if epoch.stream.connected or oldest else None),
+            checks=self._deps.feed.checks,
             paused_s=0.0 if self._paused_at is None else round(now - self._paused_at, 1),
         )
         if self._is_idle(status, now):
             status = replace(status, idle_s=beacon.IDLE_PERIOD_S)
+        self._deps.feed.primary = self._active.primary
         self._deps.feed.written(status, self._voters.behind_bytes(), now)
         return status
 

@@ -31,7 +31,7 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.manager import SIGNS_QUERY, Manager, recognise
 from threefold.engine.health.manager_advice import is_verbatim
 from threefold.engine.health.primary_facts import STARTED_SQL, Override
-from threefold.engine.health.wake_up import SESSIONS
+from threefold.engine.health.wake_up import CHECK_SESSION, SESSIONS
 from threefold.engine.protect.settings_recorder import SettingsRecorder
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import shut_down
@@ -73,7 +73,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
        (SELECT (pg_current_wal_lsn() - restart_lsn)::float8 FROM pg_replication_slots
          WHERE slot_name = %(slot)s AND NOT pg_is_in_recovery()) AS slot_bytes,
        (SELECT (pg_current_wal_lsn() - '0/0')::int8 WHERE NOT pg_is_in_recovery()) AS wal_end,
-       a.asked, a.guard, a.waiting_s, {maintenance.IN_THE_WAY} AS in_the_way,
+       a.asked, a.checker, a.guard, a.waiting_s, {maintenance.IN_THE_WAY} AS in_the_way,
        (SELECT coalesce(json_agg(json_build_array(d.datname, r.rolname, c.setting)), '[]')
           FROM pg_db_role_setting o CROSS JOIN unnest(o.setconfig) AS c(setting)
           LEFT JOIN pg_database d ON d.oid = o.setdatabase LEFT JOIN pg_roles r ON r.oid = o.setrole
@@ -85,6 +85,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
           LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
          WHERE w.state IS NOT NULL AND NOT starts_with(w.application_name, %(guard)s)) AS senders
   FROM (SELECT coalesce(bool_or(application_name = ANY(%(waking)s)), false) AS asked,
+               max(pid) FILTER (WHERE application_name = %(checker)s) AS checker,
                min(application_name) FILTER (WHERE starts_with(application_name, %(guard)s)) AS guard,
                extract(epoch FROM clock_timestamp() - min(query_start) FILTER (WHERE wait_event = 'SyncRep'))::float8
                AS waiting_s
@@ -112,6 +113,7 @@ class PrimaryAnswer:
     archiver: str = "off"  # or "on", or "failed" after a failed attempt
     asked: bool = False  # a connected process needs the leader's beacon
     started: str = ""  # see `CommitReport`
+    checker: int | None = None  # the process id of a session with which `threefold check` asks for the checks
 
 
 class PrimaryLink:
@@ -185,6 +187,7 @@ class PrimaryLink:
             row["archiver"],
             asked,
             row["started"],
+            row["checker"],
         )
 
     def close(self) -> None:
@@ -216,7 +219,12 @@ class PrimaryLink:
         """
         if self._source is None:
             self._source = (await (await connection.execute(_SOURCE_QUERY)).fetchall())[0]["source"]
-        parameters = {"slot": self._primary.slot, "waking": list(SESSIONS), "guard": GUARD_SESSION}
+        parameters = {
+            "slot": self._primary.slot,
+            "waking": list(SESSIONS),
+            "guard": GUARD_SESSION,
+            "checker": CHECK_SESSION,
+        }
         cursor = await connection.execute(_QUERY, parameters)
         rows = await cursor.fetchall()
         key = rows[0]["loaded"], sorted((each[0] or "", each[1], each[5] is None) for each in rows[0]["senders"])
@@ -355,6 +363,7 @@ class PrimaryWatch:
             primary, deps.clock, f"{primary.application_name} watch", system_identifier, timeline_of(line)
         )
         self.asked = asyncio.Event()  # is set by each answer that shows a process that needs the beacon
+        self._checker: int | None = None
         self._us = primary.application_name
         self._deps = deps
         self._sync = sync
@@ -423,6 +432,9 @@ class PrimaryWatch:
         self._deps.feed.archives = answer.archiver != "off"
         self._deps.commit_log.observe(found, self._deps.report)
         self._note_wal_end(answer)
+        if answer.checker not in {None, self._checker}:
+            self._deps.feed.checks_asked_at = now
+        self._checker = answer.checker
         if answer.asked:
             self.asked.set()
         return True

@@ -22,20 +22,25 @@ _DELIVERY_TIMEOUT_S: Final = 30.0
 
 
 async def deliver(channel: Channel, message: Message, now: datetime) -> str:
-    """Returns why the delivery failed; empty if it succeeded.
+    """Returns why the delivery failed; empty if it succeeded."""
+    return await failure_of(partial(channel, message, now))
+
+
+async def failure_of(exchange: Callable[[], None]) -> str:
+    """Run a blocking exchange with a receiver. Returns why it failed; empty if it succeeded.
 
     Uses a thread of its own: receivers that hang would exhaust the event loop's pool, which the protection needs.
     """
     try:
         async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
-            return await asyncio.wrap_future(in_own_thread(partial(_attempt, channel, message, now)))
+            return await asyncio.wrap_future(in_own_thread(partial(_attempt, exchange)))
     except TimeoutError:
         return timed_out(_DELIVERY_TIMEOUT_S).message
 
 
-def _attempt(channel: Channel, message: Message, now: datetime) -> str:
+def _attempt(exchange: Callable[[], None]) -> str:
     try:
-        channel(message, now)
+        exchange()
     except ThreefoldError as error:
         return error.message
     except Exception as error:  # noqa: BLE001 - its text may contain a secret

@@ -46,7 +46,8 @@ async def write_entries(access: StoreAccess, entries: list[FaultEntry]) -> bool:
 def _entries(record: dict[str, Any]) -> list[FaultEntry]:
     names = [field.name for field in fields(FaultEntry) if field.name != "pending"]
     return [
-        FaultEntry(**{name: each[name] for name in names}, pending=tuple(each["pending"])) for each in record["entries"]
+        FaultEntry(**{name: each[name] for name in names if name in each}, pending=tuple(each["pending"]))
+        for each in record["entries"]
     ]
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold.kernel.finding import Finding
+from threefold.kernel.finding import Finding, Severity
 
 _MAX_ENTRIES: Final = 200  # and the newest entry of each fault
 
@@ -28,6 +28,7 @@ class FaultEntry:
     hint: str
     sender: str
     pending: tuple[str, ...]
+    critical: bool = False  # earlier releases do not record it
 
 
 class FaultLog:
@@ -55,7 +56,8 @@ class FaultLog:
         at = max(at, before.at + 0.001) if before else at
         since = before.since if before and not finding.is_fault else at
         fault, text, hint = finding.id, finding.text, finding.remedy
-        self.merge([FaultEntry(entry_id, fault, finding.is_fault, at, since, text, hint, sender, channels)])
+        critical = before.critical if before and not finding.is_fault else finding.severity is Severity.CRITICAL
+        self.merge([FaultEntry(entry_id, fault, finding.is_fault, at, since, text, hint, sender, channels, critical)])
 
     def delivered(self, entry: FaultEntry, channel: str) -> None:
         self.merge([replace(entry, pending=tuple(name for name in entry.pending if name != channel))])

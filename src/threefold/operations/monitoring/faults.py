@@ -13,12 +13,12 @@ from typing import Final
 from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION
 from threefold.engine.health.agent_links import agent_command
 from threefold.engine.health.commit_wait import PrimaryState
-from threefold.engine.health.forecast import Forecast
 from threefold.engine.health.judgement import Setup, missing_guard
 from threefold.engine.health.protection import Commits
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import duration, exact_duration
+from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.stored_facts import Drills
 
@@ -78,12 +78,6 @@ def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Findi
     return Finding(fault, Severity.CRITICAL, text, f"start it again: {start}\n{setup.way_out}")
 
 
-def of_forecast(forecast: Forecast) -> Iterator[Finding]:
-    for subject, reason in forecast.items():
-        ended = f"the warning about the {subject.replace('/', ' of ')} no longer applies"
-        yield reason or Finding(subject, Severity.OK, ended)
-
-
 def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
     """A limit on the wait that no guard would keep."""
     if (reason := missing_guard(commits, setup)) is not None:
@@ -95,15 +89,6 @@ def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
 def reasons_of(findings: Iterable[Finding]) -> list[Finding]:
     """The faults that are present, as reasons that degrade the protection."""
     return [each for each in findings if each.is_fault]
-
-
-def damage_reasons(damage: KnownDamage | None, now: datetime) -> list[Finding]:
-    """The damaged pages that snapshots have found on the primary or the standby."""
-    ages = ((each, now - datetime.fromisoformat(each.since)) for each in (damage.servers if damage else ()))
-    return [
-        Finding("damaged-pages", Severity.WARNING, each.text, each.hint, since_s=max(age.total_seconds(), 0))
-        for each, age in ages
-    ]
 
 
 def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Finding]:
@@ -140,24 +125,33 @@ def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]
             yield Finding(task, Severity.OK, f"the newest {task} is {duration(age)} old")
 
 
-def of_failed_drill(drills: Drills | None) -> Iterator[Finding]:
+def uses_drills(drills: Drills, schedule: DrillSchedule) -> bool:
+    """Decide whether the system has ever run or scheduled a drill."""
+    return bool(drills.history.passed or drills.history.attempts or schedule.next_due)
+
+
+def of_drills(drills: Drills, schedule: DrillSchedule, now: datetime) -> list[Finding]:
+    """Return the findings that say whether the newest drill has failed, and whether one is overdue."""
+    age_s, limit_s = max(now.timestamp() - drills.proven, 0.0), schedule.max_age_s(drills.proven_at, now)
+    return [*_of_failed_drill(drills), *of_tasks({"drill": age_s}, {"drill": limit_s})]
+
+
+def _of_failed_drill(drills: Drills) -> Iterator[Finding]:
     """The fault lasts until a drill passes."""
-    if drills is None:
-        return
     if failed := drills.history.failed:
         text = f"a drill failed: report {failed.number} of {failed.began:%Y-%m-%d}, at step {failed.failure}"
         yield Finding("drill-failed", Severity.WARNING, text, "correct the cause, then: threefold drill run")
-    else:
+    elif drills.history.passed:
         yield Finding("drill-failed", Severity.OK, "the newest drill passed")
 
 
-def of_damage(damage: KnownDamage | None) -> Iterator[Finding]:
+def of_damage(damage: KnownDamage, now: datetime) -> Iterator[Finding]:
     """The fault lasts until a snapshot has read the files again, or they are gone."""
-    if damage is None:
-        return
     if damage.servers:
+        cause = "; ".join(each.text for each in damage.servers)
+        age = now - min(datetime.fromisoformat(each.since) for each in damage.servers)
         yield Finding(
-            "damaged-pages", Severity.WARNING, "; ".join(each.text for each in damage.servers), damage.servers[0].hint
+            "damaged-pages", Severity.WARNING, cause, damage.servers[0].hint, since_s=max(age.total_seconds(), 0)
         )
     else:
         yield Finding("damaged-pages", Severity.OK, "the newest snapshot found no damaged page")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import smtplib
 import ssl
 from base64 import b64encode
+from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -41,7 +42,26 @@ class MailServer:
 
     def send(self, recipient: str, message: Message, now: datetime) -> None:
         """Send a message by e-mail to one recipient. Raises Unavailable."""
-        attempt = partial(self._send, recipient, self._compose(recipient, message, now))
+        mail = self._compose(recipient, message, now)
+        self._in_session(lambda client: client.send_message(mail, self.sender, [recipient]))
+
+    def try_recipient(self, recipient: str) -> None:
+        """Test that the server accepts the login, the sender and the recipient, and send nothing. Raises Unavailable."""
+
+        def offer(client: smtplib.SMTP) -> None:
+            client.ehlo_or_helo_if_needed()
+            options = [] if (self.sender + recipient).isascii() else ["SMTPUTF8"]
+            code, reply = client.mail(self.sender, options)
+            if code != 250:
+                raise smtplib.SMTPSenderRefused(code, reply, self.sender)
+            code, reply = client.rcpt(recipient)
+            if code >= 500:  # a temporary refusal, as by greylisting, only delays an alert
+                raise smtplib.SMTPRecipientsRefused({recipient: (code, reply)})
+
+        self._in_session(offer)
+
+    def _in_session(self, work: Callable[[smtplib.SMTP], object]) -> None:
+        attempt = partial(self._logged_in, work)
         try:
             if self.tokens:
                 self.tokens.log_in(attempt)
@@ -50,7 +70,7 @@ class MailServer:
         except (OSError, ThreefoldError) as error:
             raise Unavailable(f"{self.host}:{self.port}: {_reason(error)}") from None
 
-    def _send(self, recipient: str, mail: EmailMessage, secret: str) -> None:
+    def _logged_in(self, work: Callable[[smtplib.SMTP], object], secret: str) -> None:
         with closing(self._connect()) as client:
             if self.tls == "starttls":
                 client.starttls(context=client_context(self.ca_file, _CA_SETTING))
@@ -60,7 +80,7 @@ class MailServer:
             except smtplib.SMTPAuthenticationError as error:
                 reply = f"{error.smtp_code} {_text(error.smtp_error)}"
                 raise rejection(reply, self.user or "", secret, "smtp", "alerts", oauth=bool(self.tokens)) from None
-            client.send_message(mail, self.sender, [recipient])
+            work(client)
             with suppress(OSError):  # the server has accepted the message
                 client.quit()
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.operations.monitoring.fault_log import FaultEntry
 
+# Receivers rely on these kinds being critical, and on "files" being a warning. Other alerts follow their finding.
 _CRITICAL: Final = frozenset(
     {
         "protection",
@@ -42,7 +43,9 @@ class Message:
 
 def fault_message(system: str, entry: FaultEntry) -> Message:
     at, since = (datetime.fromtimestamp(int(each), UTC) for each in (entry.at, entry.since))
-    severity = "critical" if entry.fault.partition("/")[0] in _CRITICAL else "warning"
+    kind = entry.fault.partition("/")[0]
+    is_critical = kind in _CRITICAL or (entry.critical and kind != "files")
+    severity = "critical" if is_critical else "warning"
     headline = f"{system}: {severity.upper() if entry.began else 'RESOLVED'}: "
     period = f"Since {_moment(since)}" if entry.began else f"It lasted from {_moment(since)} to {_moment(at)}"
     text = f"{headline}{entry.text}\n{period}, reported by {entry.sender}."

@@ -21,11 +21,19 @@ from threefold.operations.monitoring.fault_log import FaultLog
 from threefold.operations.monitoring.messages import fault_message
 from threefold.operations.monitoring.stored_facts import StoreAccess
 
+# The kinds of finding about a receiver. Only the other receivers get their alerts.
+UNDELIVERED: Final = "alerts"
+UNREACHABLE: Final = "alerts-unreachable"
 # Another process's entry may be newer than this process's observation, so it is not contradicted for this time.
 _OBSERVATION_LAG_S: Final = 12.0
 _READ_INTERVAL_S: Final = 300.0
 _MAX_RETRY_PAUSE_S: Final = 60.0
 _MAX_SENDING_S: Final = 15.0  # no further delivery begins after this time, because the lock expires
+
+
+def receiver_of(finding: Finding) -> str:
+    """Return the receiver that cannot get alerts according to this finding, or "" for any other finding."""
+    return finding.id.partition("/")[2] if finding.kind in {UNDELIVERED, UNREACHABLE} else ""
 
 
 class Notifier:
@@ -90,7 +98,8 @@ class Notifier:
             offset = self._clock.now().timestamp() - self._clock.monotonic()
             for each in news:
                 at = self._findings[each] + offset
-                self.log.add(each, self._clock.new_id(), at, self._sender, tuple(self.channels))
+                receivers = tuple(name for name in self.channels if name != receiver_of(each))
+                self.log.add(each, self._clock.new_id(), at, self._sender, receivers)
             self._pause_s = 1.0
             self._mark_announced()
             await self._save()

@@ -50,6 +50,10 @@ class Cached(Generic[T]):
     def value(self) -> T | None:
         return self._value if self._clock.monotonic() <= self._expires_at else None
 
+    def make_due(self) -> None:
+        """Let the next refresh read the value, whatever its age."""
+        self._read_at = -inf
+
     async def refresh(
         self,
         read: Callable[[], Awaitable[T | None]],
@@ -82,7 +86,7 @@ class SlowFacts:
         self.snapshots = Cached[Snapshots](clock)
         self.slot_bytes = Cached[float](clock)
         self._notice = Cached[UpgradeNotice](clock)
-        self._scrub = Cached[float](clock)
+        self.scrub = Cached[float](clock)
         self.drills = Cached[Drills](clock)
         self.damage = Cached[KnownDamage](clock)
 
@@ -104,10 +108,16 @@ class SlowFacts:
                 idle_since=idle_since,
             ),
             self._notice.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade)),
-            self._scrub.refresh(lambda: read_scrub_time(access), interval_s),
+            self.scrub.refresh(lambda: read_scrub_time(access), interval_s),
             self.drills.refresh(lambda: read_drills(access), interval_s),  # a drill's end does not wake the leader
             self.damage.refresh(lambda: read_damage(access.stores, access.keyring), interval_s, idle_since=idle_since),
         )
+
+    def make_due(self) -> None:
+        """Let the next refresh read all facts."""
+        for each in vars(self).values():
+            if isinstance(each, Cached):
+                each.make_due()
 
     @property
     def upgrade(self) -> str:
@@ -128,7 +138,7 @@ class SlowFacts:
         snapshots, now = self.snapshots.value, self._clock.now().timestamp()
         newest = max(snapshots.times, default=NEVER) if snapshots else None
         drills = self.drills.value
-        times = {"snapshot": newest, "scrub": self._scrub.value, "drill": drills.proven if drills else None}
+        times = {"snapshot": newest, "scrub": self.scrub.value, "drill": drills.proven if drills else None}
         return {task: None if at is None else max(now - at, 0.0) for task, at in times.items()}
 
 

@@ -17,6 +17,9 @@ _TASKS = {"snapshot": "snapshot", "scrub": "scrub", "drill": "passed drill or `t
 
 PROTECTED = Metric("threefold_protected", "1 only if each confirmed commit was measured to be on two stores.")
 STATE = Metric("threefold_protection_state", "1 for the current state of the protection, 0 for the others.")
+FINDING = Metric(
+    "threefold_finding", "1 for each finding that `threefold status` gives as a reason, by id and severity."
+)
 NOBODY_CAN_SAVE = Metric("threefold_nobody_can_save", "1 if it was measured that no commit returns.")
 GOES_ON = Metric("threefold_guard_standing_in", "1 while the guard confirms commits without the stores.")
 UNPROTECTED = Metric("threefold_unprotected_seconds_total", "Time in the states unprotected and unknown.", "counter")
@@ -51,6 +54,8 @@ def of_condition(condition: Condition) -> Iterator[Sample]:
         yield GOES_ON.of(condition.assessment.goes_on)
     for state in Protection:
         yield STATE.of(state is condition.assessment.protection, state=state.value)
+    for each in {each.id: each for each in reversed(condition.assessment.reasons)}.values():
+        yield FINDING.of(1, id=each.id, severity=each.severity.value)
     for name, problem in (condition.store_problems or {}).items():
         yield STORE_UP.of(not problem, store=name)
 

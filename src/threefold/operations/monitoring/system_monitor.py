@@ -7,7 +7,7 @@ error.
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,7 +16,7 @@ from typing import Final
 
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import find_leader
-from threefold.engine.health.forecast import Forecast
+from threefold.engine.health.checks import reported
 from threefold.engine.health.judgement import Setup, Surroundings
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.wake_up import may_wake, request_wake_up
@@ -29,20 +29,22 @@ from threefold.kernel.report import Report
 from threefold.kernel.start_order import after_starts
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults, guard_faults, system_metrics
+from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
 from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.monitoring.loss_watch import LossWatch
-from threefold.operations.monitoring.notifier import Notifier
+from threefold.operations.monitoring.notifier import Notifier, receiver_of
 from threefold.operations.monitoring.site_faults import SiteFaults
-from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, Cached, SlowFacts, read_slot_bytes
+from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.operations.monitoring.source_fault import SourceFault
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.monitoring.writable_servers import WritableServers
 
 _MAX_INTERVAL_S: Final = 5.0
 _MIN_INTERVAL_S: Final = 0.5
+_ASKED_POLL_S: Final = 1.0
 _MAX_READ_AGE_S: Final = 3.0
 _RECOVERED_AFTER_S: Final = 30.0  # work that has run for this time has overcome its last error
 
@@ -68,14 +70,13 @@ class SystemMonitor:
         self.left_out: LeftOutWatch | None = None
         self.setup = Setup()
         self.heartbeat: Heartbeat | None = None
-        self.read_forecast: Callable[[str], Awaitable[Forecast]] | None = None  # for a site
-        self._forecast = Cached[Forecast](clock)
+        self.checks = CheckRunner((), tuple, clock)
         self._clock = clock
         self._report = report
         self._access: StoreAccess | None = None
         self._failure: WorkFailure | None = None
         self._retried_at = inf  # when the work opened the stores after that failure
-        self._facts = SlowFacts(clock)
+        self.facts = SlowFacts(clock)
         self._losses = LossWatch(report)
         self._servers = WritableServers()
         self._debouncer = faults.Debouncer()
@@ -94,6 +95,7 @@ class SystemMonitor:
             return primary(self._led_site() or "").dsn
 
         refresh = {
+            "the checks": partial(self.checks.run, self.feed),
             "the ages for the metrics": partial(self._refresh_facts, access, primary),
             "the losses": partial(self._losses.run, lambda: self.feed.status, access, self.limits.refresh_s),
             "the count of a loss": partial(self._losses.count, self._leads, access, conninfo),
@@ -106,7 +108,7 @@ class SystemMonitor:
                 self.sites.run, self._led_site, access, self._idle_since, lambda: self.feed.archives
             )
         if self.heartbeat is not None:
-            refresh["the heartbeat"] = partial(self.heartbeat.run, self._is_protected, self._clock, self._report)
+            refresh["the heartbeat"] = partial(self.heartbeat.run, self._for_heartbeat, self._clock, self._report)
         if self.files.sets:
             refresh["the state of the files"] = partial(self.files.run, self._leads, access)
         if self.left_out is not None:
@@ -124,7 +126,7 @@ class SystemMonitor:
 
     def forget_observations(self) -> None:
         """Discard what was read from the stores, before a change to other stores that may hold another log."""
-        self.feed, self._facts, self._losses = LeaderFeed(), SlowFacts(self._clock), LossWatch(self._report)
+        self.feed, self.facts, self._losses = LeaderFeed(), SlowFacts(self._clock), LossWatch(self._report)
 
     async def run(self) -> None:
         while True:
@@ -141,14 +143,20 @@ class SystemMonitor:
         yield system_metrics.UNPROTECTED.of(self._unprotected_s)
         yield system_metrics.UNPROTECTED_FOR.of(self._unprotected_for_s)
         yield from system_metrics.of_leader(self.feed, self._access, self._clock.monotonic())
-        yield from system_metrics.of_slow_facts(self._facts, self._max_ages_s())
+        yield from system_metrics.of_slow_facts(self.facts, self._max_ages_s())
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
             yield from self.files.samples(commits_of(self.feed.status))
-            yield from system_metrics.of_recovery(self.feed.status, self._facts, self.files.stored())
+            yield from system_metrics.of_recovery(self.feed.status, self.facts, self.files.stored())
         yield from self._losses.samples(self.feed.status)
         yield from self._servers.samples()
-        failing = len(self.notifier.failures.keys() & self.notifier.channels)
-        yield system_metrics.FAILING_CHANNELS.of(failing + bool(self.heartbeat and self.heartbeat.failure))
+        yield system_metrics.FAILING_CHANNELS.of(len(self.delivery_failures()))
+
+    def delivery_failures(self) -> dict[str, str]:
+        """Return for each receiver that has not accepted its last message, or the last heartbeat, the reason."""
+        failures = {name: why for name, why in self.notifier.failures.items() if name in self.notifier.channels}
+        if self.heartbeat and self.heartbeat.failure:
+            failures["heartbeat"] = self.heartbeat.failure
+        return failures
 
     def not_protecting(self) -> str:
         """Why this process does not protect the system; empty if it does."""
@@ -165,12 +173,12 @@ class SystemMonitor:
 
     def _evaluate(self) -> Condition:
         """The current condition. Also counts the time without protection."""
-        now, snapshots = self._clock.monotonic(), self._facts.snapshots.value
+        now, snapshots = self._clock.monotonic(), self.facts.snapshots.value
         running_s = now - self._retried_at
         if running_s > _RECOVERED_AFTER_S or (self.feed.leads(now) and self.feed.age_s(now) <= running_s):
             self._failure = None
         count = len(snapshots.times) if snapshots else None
-        condition = condition_of(self.feed, now, count, self._facts.upgrade, self._failure, self._surroundings())
+        condition = condition_of(self.feed, now, count, self.facts.upgrade, self._failure, self._surroundings())
         elapsed, self._evaluated_at = now - self._evaluated_at, now
         self._unprotected_s += 0.0 if condition.assessment.holds else elapsed
         self._unprotected_for_s = 0.0 if condition.assessment.holds else self._unprotected_for_s + elapsed
@@ -179,21 +187,33 @@ class SystemMonitor:
     def _surroundings(self) -> Surroundings:
         """Collect the facts besides the leader's status on which the system's health is judged.
 
-        Only the leader measures the files, the sites, the copy, the hosts and the forecast.
+        Only the leader measures the files, the sites, the copy, and the hosts. Others take its checks from its beacon.
         """
         status = self.feed.status if self._leads() else None
-        found = faults.damage_reasons(self._facts.damage.value, self._clock.now())
+        published = self.feed.status.checks if self.feed.status else {}
+        found = [*reported(self.feed.checks if status else published)]
         found += faults.reasons_of(self.sites.findings if self.sites else ())
-        found += filter(None, (self._forecast.value or {}).values() if status else ())
         files = self.files.conditions(commits_of(status)) if status else ()
         copy = self.source.copy if self.source else None
         left_out = self.left_out.found if self.left_out and status else ()
-        return Surroundings(self.setup, found, files, self._losses.losses, self._servers.hosts, copy, left_out)
+        return Surroundings(
+            self.setup, found, files, self._losses.losses, self._servers.hosts, copy, left_out, self.checks.accepted()
+        )
 
-    def _is_protected(self) -> bool:
-        """Whether this process leads, and a disaster would lose no more than the settings allow."""
-        snapshots = self._facts.snapshots.value
-        return self._leads() and self._evaluate().assessment.holds and (snapshots is None or bool(snapshots.times))
+    def _for_heartbeat(self) -> list[str] | None:
+        """Return the ids of the present faults for a call of the heartbeat, or None if it must not be called.
+
+        It is called while this process leads, a disaster would lose no more than the settings allow, and a fault could
+        be reported. If no receiver works, the missing calls are the only way to say so.
+        """
+        snapshots = self.facts.snapshots.value
+        if not self._leads() or (snapshots is not None and not snapshots.times):
+            return None
+        assessment, channels = self._evaluate().assessment, self.notifier.channels
+        failing = {receiver_of(each) for each in assessment.reasons}
+        if not assessment.holds or (channels and channels.keys() <= failing):
+            return None
+        return [each.id for each in assessment.reasons]
 
     def _findings(self, condition: Condition) -> Iterator[Finding]:
         self._was_not_production |= self.feed.not_production is not None
@@ -210,20 +230,17 @@ class SystemMonitor:
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
             yield from self.files.findings(commits_of(self.feed.status), self.notifier.log.open_faults())
             yield from self.left_out.findings(self.notifier.log.open_faults()) if self.left_out else ()
-            yield from faults.of_tasks(self._facts.ages_s(), self._max_ages_s())
-            yield from faults.of_failed_drill(self._facts.drills.value)
-            yield from faults.of_damage(self._facts.damage.value)
-            yield from faults.of_upgrade(self._facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
+            yield from self.checks.alerts(self.notifier.log.open_faults())
+            yield from faults.of_upgrade(self.facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
             yield from self._losses.findings(self.notifier.log.open_faults())
             yield from self._servers.findings()
-            yield from faults.of_forecast(self._forecast.value or {})
-            yield from faults.of_guard(commits_of(self.feed.status), self.setup)
+            yield from map(self.checks.unless_accepted, faults.of_guard(commits_of(self.feed.status), self.setup))
             yield from guard_faults.left_open(self.notifier.log.open_faults(), protected=condition.problem is None)
             yield from self.source.findings if self.source else ()
-            yield from self.sites.findings if self.sites else ()
+            yield from map(self.checks.unless_accepted, self.sites.findings if self.sites else ())
 
     def _max_ages_s(self) -> Mapping[str, float]:
-        schedule, drills = self.limits.drills, self._facts.drills.value
+        schedule, drills = self.limits.drills, self.facts.drills.value
         if schedule is None:
             return self.limits.max_ages_s
         limit_s = schedule.max_age_s(drills.proven_at if drills else None, self._clock.now())
@@ -264,8 +281,10 @@ class SystemMonitor:
         await self._clock.sleep(min(self.limits.refresh_s, _MAX_INTERVAL_S))  # the protection starts first
         await after_starts(self._clock)
         while True:
-            await self._facts.refresh(access, read_slot, self.limits.refresh_s, self._idle_since())
-            if self.read_forecast is not None and (site := self._led_site()) is not None:
-                interval_s = min(self.limits.refresh_s, SHORT_INTERVAL_S)
-                await self._forecast.refresh(partial(self.read_forecast, site), interval_s)
-            await self._clock.sleep(min(self.limits.refresh_s, SHORT_INTERVAL_S))
+            began = self._clock.monotonic()
+            await self.facts.refresh(access, read_slot, self.limits.refresh_s, self._idle_since())
+            due = self._clock.monotonic() + min(self.limits.refresh_s, SHORT_INTERVAL_S)
+            while self._clock.monotonic() < due and self.feed.checks_asked_at <= began:
+                await self._clock.sleep(_ASKED_POLL_S)
+            if self.feed.checks_asked_at > began:
+                self.facts.make_due()

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Request, send_blocking
+from threefold.kernel.http_client import Request, send_blocking, try_connection
 from threefold.kernel.webhook import webhook_headers
 from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.operations.monitoring.messages import Message
@@ -21,6 +21,13 @@ class Webhook:
     url: str = field(repr=False)
     secret: str | None = field(repr=False)
     form: Format | None = None  # None: by the URL
+
+    def try_connection(self) -> None:
+        """Test that the webhook's server accepts a connection. Raises Unavailable.
+
+        It gets no request, because a receiver can take any request for an alert.
+        """
+        try_connection(Request("POST", self.url, proxy=True), SOCKET_TIMEOUT_S)
 
     def send(self, message: Message, now: datetime) -> None:
         """Post a message to the webhook. Raises Unavailable.

@@ -7,7 +7,7 @@ from datetime import datetime
 
 from threefold.kernel.finding import Finding
 from threefold.operations.drill.reports.schedule import DrillSchedule, Due, History
-from threefold.operations.monitoring.faults import of_failed_drill, of_tasks
+from threefold.operations.monitoring.faults import of_drills, uses_drills
 from threefold.operations.monitoring.stored_facts import Drills
 
 
@@ -22,6 +22,5 @@ class DrillStatus:
 
 def drill_status(drills: Drills, schedule: DrillSchedule, now: datetime) -> DrillStatus:
     history = drills.history
-    overdue = of_tasks({"drill": now.timestamp() - drills.proven}, {"drill": schedule.max_age_s(drills.proven_at, now)})
-    findings = (*of_failed_drill(drills), *overdue) if history.passed or history.attempts or schedule.next_due else ()
+    findings = of_drills(drills, schedule, now) if uses_drills(drills, schedule) else []
     return DrillStatus(history, schedule.due(history, now), tuple(each for each in findings if each.is_fault))

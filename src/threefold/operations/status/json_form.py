@@ -12,6 +12,7 @@ from threefold.engine.failover.switching.steps import Switch, Switches
 from threefold.engine.health.beacon import LeaderStatus, leader_record
 from threefold.engine.health.protection import Assessment, Protection, state_of
 from threefold.engine.snapshot.damaged_pages import KnownDamage
+from threefold.kernel.finding_format import json_fields
 from threefold.kernel.json_value import json_value
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.status.copy_form import copy_json
@@ -77,6 +78,7 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
         "way_out": assessment.way_out,
         "reasons": [
             {
+                **json_fields(reason),
                 "protection": state_of([reason]).value,
                 "text": reason.text,
                 "hint": reason.remedy,
@@ -84,6 +86,8 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
             }
             for reason in assessment.reasons
         ],
+        "accepted": [json_fields(each) for each in status.accepted],
+        "notes": [json_fields(each) for each in status.notes],
         "stores": [
             {
                 "name": store.name,
@@ -112,7 +116,7 @@ def _leader_facts(status: ProtectionStatus) -> dict[str, Any] | None:
     if leader is None:
         return None
     record = leader_record(leader)
-    facts = {name: value for name, value in record.items() if name not in {"history", "idle_s", "paused_s"}}
+    facts = {name: value for name, value in record.items() if name not in {"history", "idle_s", "paused_s", "checks"}}
     return {**facts, "settled": leader.settled, "received": leader.received}
 
 

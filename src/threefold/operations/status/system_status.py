@@ -56,7 +56,8 @@ class ProtectionStatus:
     ``assessment`` covers the database and the ``files``; ``database``: the former alone. ``applications``: the known
     ones that need [[files]], if the settings have none, or only keys. ``left_out``: the other files that no set
     protects, also if that is accepted. ``stored_sets``: the names of the sets in the stores. ``files_notes`` says
-    which gaps were not looked for, and names the limits of the applications; a note changes no state.
+    which gaps were not looked for, and names the limits of the applications; a note changes no state. Neither do
+    the findings in ``accepted`` and ``notes``.
     """
 
     system: str
@@ -82,6 +83,8 @@ class ProtectionStatus:
     files_notes: tuple[str, ...] = ()
     stored_files: StoredFiles = NO_FILES
     standing: StandingSeen = field(default_factory=StandingSeen)
+    accepted: tuple[Finding, ...] = ()
+    notes: tuple[Finding, ...] = ()
 
     @property
     def leaves_out_files(self) -> bool:

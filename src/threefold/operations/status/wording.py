@@ -109,15 +109,16 @@ def files_remarks(status: ProtectionStatus) -> list[str]:
         if each.restore and each.restore.running
     )
     notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
-    return [*restores, *accepted_lines(status), *status.files_notes, *notes]
+    return [*restores, *accepted_lines(status), *status.files_notes, *notes, *(each.text for each in status.notes)]
 
 
 def accepted_lines(status: ProtectionStatus) -> list[str]:
-    """Describe each gap in the protection of the files that the settings accept."""
+    """Describe each finding, and each gap in the protection of the files, that the settings accept."""
     of_sets = (
         f"{each.wanted.name}, accepted: {gap}" for each in status.files if each.status for gap in each.status.accepted
     )
-    return [*of_sets, *(f"{each.key}, accepted: {each.text}" for each in status.left_out if each.accepted)]
+    findings = (f"{each.id}, accepted: {each.text}" for each in status.accepted)
+    return [*findings, *of_sets, *(f"{each.key}, accepted: {each.text}" for each in status.left_out if each.accepted)]
 
 
 def _except_accepted(status: ProtectionStatus) -> str:
@@ -212,13 +213,9 @@ def snapshot_line(points: RecoveryPoints | ThreefoldError) -> Line:
 
 
 def drill_lines(drills: DrillStatus) -> list[Line]:
-    """The last line has the hint."""
+    """Describe the last passed drill. A failed or overdue one is a finding instead."""
     if drills.faults:
-        *first, last = (each.text[:1].upper() + each.text[1:] for each in drills.faults)
-        return [
-            *(Line(Tone.WARNING, lead=each) for each in first),
-            Line(Tone.WARNING, "", last, drills.faults[0].remedy),
-        ]
+        return []
     if (passed := drills.history.passed) is None:
         return [Line(Tone.UNKNOWN, "No drill has passed yet. To prove the recovery: threefold drill run")]
     return [Line(Tone.GOOD, f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}")]

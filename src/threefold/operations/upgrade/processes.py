@@ -19,6 +19,7 @@ class KnownProcess:
 
     ``role``: its verb. ``keys``: the beacons that show it. ``seen``: when it last wrote, ISO 8601; "": unknown.
     ``running``: it was seen to run (liveness.py). ``pid_namespace``: where its process id is valid; 0: unknown.
+    ``uses``: the name and a digest of each part of the settings and keys that it has read at its start.
     """
 
     name: str
@@ -30,6 +31,7 @@ class KnownProcess:
     features: frozenset[str] = frozenset()
     running: bool = False
     pid_namespace: int = 0
+    uses: tuple[tuple[str, str], ...] = ()
 
 
 def lacking(processes: Iterable[KnownProcess], feature: str) -> list[str]:

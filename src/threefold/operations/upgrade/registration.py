@@ -50,16 +50,20 @@ _EXIT_WAIT_S: Final = 1.0
 
 @asynccontextmanager
 async def registered(
-    verb: str, stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock
+    verb: str,
+    stores: Mapping[str, ObservedStore],
+    keyring: Keyring,
+    clock: Clock,
+    uses: Mapping[str, str] | None = None,
 ) -> AsyncIterator[None]:
-    """Register in the background while the block runs."""
+    """Register in the background while the block runs. For ``uses``, see `KnownProcess`."""
     if verb not in PERMANENT_VERBS | COMMAND_VERBS:
         yield
         return
     service = verb in PERMANENT_VERBS
     began = clock.monotonic()
     task = asyncio.create_task(
-        _keep_registered(verb, stores, keyring, clock) if service else register(COMMANDS, stores, keyring, clock)
+        _keep_registered(verb, stores, keyring, clock, uses) if service else register(COMMANDS, stores, keyring, clock)
     )
     try:
         yield
@@ -71,7 +75,13 @@ async def registered(
 
 
 async def register(
-    role: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, again: bool = False
+    role: str,
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    *,
+    again: bool = False,
+    uses: Mapping[str, str] | None = None,
 ) -> bool:
     """Write the registration, and remove those of this service's predecessors. Returns whether two stores took it.
 
@@ -84,6 +94,7 @@ async def register(
     at = clock.now().isoformat(timespec="seconds")
     record: dict[str, object] = {"role": role, "host": host, "at": at, "version": version(), "features": list(Feature)}
     record["pid_namespace"] = pid_namespace()
+    record["uses"] = dict(uses or {})
     answers = await write_beacon(
         stores, key, _FORMAT.seal(record, key, keyring, nonce_from(clock.new_id())), _TIMEOUT_S
     )
@@ -104,7 +115,15 @@ def decode(body: bytes, key: str, keyring: Keyring) -> KnownProcess:
         role, host, features = record["role"], record["host"], frozenset(record["features"])
         at, namespace = record["at"], record.get("pid_namespace", 0)
         return KnownProcess(
-            f"{role}@{host}", role, (key,), host, at, record["version"], features, pid_namespace=namespace
+            f"{role}@{host}",
+            role,
+            (key,),
+            host,
+            at,
+            record["version"],
+            features,
+            pid_namespace=namespace,
+            uses=tuple(record.get("uses", {}).items()),
         )
 
     return _FORMAT.open(body, key, keyring, read)
@@ -113,6 +132,11 @@ def decode(body: bytes, key: str, keyring: Keyring) -> KnownProcess:
 def pid_of(service: KnownProcess) -> str:
     """The process id of a registered service, from the `_run_id` in its key."""
     return service.keys[0].rsplit("-", 2)[1]
+
+
+def started_at(service: KnownProcess) -> int:
+    """The Unix time at which a registered service has started, from the `_run_id` in its key."""
+    return int(service.keys[0].rpartition("-")[2])
 
 
 def runs_here(service: KnownProcess) -> bool | None:
@@ -127,12 +151,14 @@ def is_service(process: KnownProcess) -> bool:
     return bool(process.version) and process.role != COMMANDS
 
 
-async def _keep_registered(role: str, stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> None:
+async def _keep_registered(
+    role: str, stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock, uses: Mapping[str, str] | None
+) -> None:
     """Repeat the registration: a store may have been replaced, or an operator may have removed it by mistake."""
     again = False
     while True:
         pause = _FIRST_RETRY_S
-        while not await register(role, stores, keyring, clock, again=again):
+        while not await register(role, stores, keyring, clock, again=again, uses=uses):
             await clock.sleep(pause)
             pause = min(pause * 2, _MAX_RETRY_S)
         again = True

@@ -30,7 +30,6 @@ from threefold.engine.health.applications import lacking_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files
-from threefold.engine.health.forecast import Forecast, for_observer
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.protection import Commits, LeaderSeen
@@ -45,12 +44,13 @@ from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.run_queue import run_queue_wait_s
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
-from threefold.operations.monitoring.faults import damage_reasons, reasons_of
+from threefold.operations.monitoring.faults import reasons_of
+from threefold.operations.monitoring.job_checks import JobRecords
 from threefold.operations.monitoring.site_faults import ask_archiver, of_standbys
-from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
+from threefold.operations.monitoring.stored_facts import Drills, StoreAccess, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts
 from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
-from threefold.operations.status.drills import DrillStatus, drill_status
+from threefold.operations.status.drills import drill_status
 from threefold.operations.status.prompt_answers import GRACE_S, prompt_answers
 from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.recovery_outlook import outlook_by_log
@@ -68,9 +68,12 @@ from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.upgrade_notice import find_notice
 from threefold.storage.stores.store import Page, Unknown
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
+from threefold.workflows.checks.catalogue import checks_of
+from threefold.workflows.checks.context import Context
 from threefold.workflows.idle_leader import wake_for_status
+from threefold.workflows.status.checks import read_findings
 from threefold.workflows.status.file_sets import wanted_sets, with_holds, with_restores
-from threefold.workflows.status.health import forecast_of, setup_of
+from threefold.workflows.status.health import setup_of
 from threefold.workflows.status.left_out import ApplicationsSeen, read_applications, read_stored_sets
 from threefold.workflows.status.memory import StatusMemory
 from threefold.workflows.status.sites import read_sites
@@ -93,7 +96,6 @@ _HOST_CHOICE_S: Final = 1.0  # added with several hosts, where finding the prima
 _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
-_NO_FORECAST: Final[Forecast] = {}
 _UNKNOWN_SITES: Final = Sites(None, Switches(), {}, {}, "too few stores answer")
 
 T = TypeVar("T")
@@ -128,7 +130,7 @@ async def read_protection(parts: Components, *, used_s: float = 0.0) -> Protecti
 
 
 async def read_holds(parts: Components) -> bool:
-    """Measure whether commits return with their protection. That needs no wait for the search for applications."""
+    """Measure whether commits return with their protection. That needs neither the checks nor the applications."""
     return (await _Queries(parts, 0.0).run(searches=False)).assessment.holds
 
 
@@ -181,7 +183,7 @@ class _Queries:
             self._before_deadline(recent.get("snapshots", self._count_snapshots, bool), None)
         )
         upgrade = asyncio.create_task(recent.get("upgrade", self._read_upgrade, _is_known))
-        drills = asyncio.create_task(recent.get("drills", self._read_drills, bool)) if has_quorum else None
+        drills = asyncio.create_task(recent.get("drills", partial(self._read_drills, has_quorum), bool))
         damage = asyncio.create_task(
             recent.get("damage", partial(read_damage, self._parts.stores, self._parts.keyring), _is_known)
         )
@@ -198,7 +200,12 @@ class _Queries:
             query, source, hosts = self._ask_site(dsn)
         primary = await query
         standing = asyncio.create_task(self._read_standing(dsn, primary, leader)) if has_quorum else None
-        forecast = asyncio.create_task(self._read_forecast(dsn, primary, leader))
+        records = replace(
+            JobRecords.in_stores(self._access()),
+            drills=partial(asyncio.shield, drills),
+            damage=partial(asyncio.shield, damage),
+        )
+        checked = asyncio.create_task(self._check(dsn, primary, leader, records)) if searches else None
         applications = asyncio.create_task(self._recognise(dsn, searches and isinstance(primary, PrimaryAnswer)))
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
@@ -208,20 +215,22 @@ class _Queries:
         core, copy = Core(commits, seen, stores, await snapshots, pending, upgrading or ""), await source
         if _has_no_epoch(seen) and sites.active is not None and isinstance(primary, PrimaryAnswer):
             core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
-        drilled = await self._before_deadline(drills, None) if drills else None
+        findings = await checked if checked else ()
+        history = await self._before_deadline(drills, None)
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
-        faults = damage_reasons(damaged, now) + self._site_reasons(sites, archiver)
-        faults += filter(None, (await self._before_deadline(forecast, _NO_FORECAST)).values())
+        drilled = drill_status(history, schedule_of(self._settings), now) if history else None
+        faults = [*findings, *self._site_reasons(sites, archiver)]
         files, sizes = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
         stored = await self._before_deadline(sets, None) if sets else None
         found, lost = await applications, await self._before_deadline(losses, None)
         left_out = (*self._coverage.forgotten_sets(stored or ()), *found.gaps)
         around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
-        health = judge(core, replace(around, left_out=left_out))
+        health = judge(core, replace(around, left_out=left_out, accept=system.accept))
         status = ProtectionStatus(
             system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
         )
         status = replace(status, damage=damaged, files=files, database=health.database, stored_files=sizes)
+        status = replace(status, accepted=health.accepted, notes=health.notes)
         known = lacking_files(found.applications, self._coverage.sets) if recognises else ()
         status = replace(status, left_out=left_out, stored_sets=stored, applications=known, files_notes=found.notes)
         status = replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
@@ -392,13 +401,14 @@ class _Queries:
         notice, certain = await find_notice(self._parts.stores, self._parts.keyring)
         return notice.sentence if notice.in_progress else "" if certain else None
 
-    async def _read_drills(self) -> DrillStatus | None:
-        parts = self._parts
+    def _access(self) -> StoreAccess:
+        return StoreAccess(self._parts.stores, self._parts.keyring, self._parts.health, self._clock)
+
+    async def _read_drills(self, has_quorum: bool) -> Drills | None:
         try:
-            drills = await read_drills(StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock))
+            return await read_drills(self._access()) if has_quorum else None
         except ThreefoldError:
             return None
-        return drill_status(drills, schedule_of(self._settings), parts.clock.now()) if drills else None
 
     async def _held_back(self, dsn: str) -> Finding | None:
         """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
@@ -437,14 +447,18 @@ class _Queries:
             faults = [*of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm), *archiver]
         return reasons_of(faults)
 
-    async def _read_forecast(
-        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
-    ) -> Forecast:
-        if isinstance(primary, Unavailable):  # further logins would only take time
-            return {}
-        read = partial(forecast_of, self._settings, dsn, self._clock, _COPY_TIMEOUT_S)
+    async def _check(
+        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None, records: JobRecords
+    ) -> tuple[Finding, ...]:
+        def address() -> PrimaryAddress:
+            if isinstance(primary, Unavailable):  # further logins would only take time
+                raise primary
+            return self._primary(dsn)[0]
+
         elsewhere = leader is not None and leader.host != socket.gethostname()
-        return for_observer(await self._memory.recent.get("forecast", read), elsewhere=elsewhere)
+        context = Context(self._parts, address, records, _COPY_TIMEOUT_S, leader_is_elsewhere=elsewhere)
+        left_s = max(self._deadline - self._clock.monotonic(), 0.05)
+        return await read_findings(checks_of(context), leader.checks if leader else {}, self._memory.recent, left_s)
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError) or primary.archiver == "off":

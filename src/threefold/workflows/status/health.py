@@ -1,17 +1,12 @@
-"""Derives from the settings what the judgement of health needs: the user's commands, and what may expire."""
+"""Derives from the settings what the judgement of health needs: the limit of the wait, and the user's commands."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from shlex import quote
 
-from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.health.forecast import Forecast
-from threefold.engine.health.forecast_facts import read_forecast
 from threefold.engine.health.judgement import Setup
-from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError
 from threefold.workflows.status.setup_list import enabled_units
 
 
@@ -34,23 +29,6 @@ def setup_of(settings: Settings) -> Setup:
         if has_home
         else "on the primary: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
     )
-
-
-async def forecast_of(settings: Settings, dsn: str | None, clock: Clock, timeout_s: float) -> Forecast:
-    """Read the forecast of coming faults from the primary (``dsn``, of the active site) and certificates.
-
-    A provider renews the certificates of its own endpoints, so those are left out.
-    """
-    certificates: dict[str, str | Path] = {}
-    for store in settings.store:
-        if store.endpoint and store.endpoint.startswith("https:"):
-            certificates[f"store {store.name}"] = store.endpoint
-            if store.ca_file:
-                certificates[f"the authority of store {store.name}"] = settings.path(store.ca_file)
-    try:
-        return await read_forecast(primary_of(settings, dsn), certificates, clock.now(), timeout_s)
-    except ThreefoldError:  # the password cannot be read, which the query of the primary reports
-        return {}
 
 
 def _exists(path: Path) -> bool:

@@ -1,0 +1,138 @@
+"""The list of all checks, with how often each runs. docs/reference/checks.md describes their findings.
+
+The path of a commit, the files agents and the standby need no entry: the leader observes them all the time
+(operations/monitoring/system_monitor.py), and their findings have the same type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from importlib import import_module
+from typing import Final
+
+from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.engine.health.checks import Check, InStatus
+from threefold.kernel.finding import Finding
+from threefold.operations.monitoring.job_checks import JobChecks
+from threefold.operations.monitoring.notifier import UNDELIVERED, UNREACHABLE
+from threefold.workflows.checks import conditional_create, disks, expiry, processes, receivers, unlogged
+from threefold.workflows.checks.context import Context
+
+_LOCAL_S: Final = 10.0  # for a check that reads only small files of this machine
+_MINUTE_S: Final = 60.0
+_HOUR_S: Final = 3600.0
+_DAY_S: Final = 24 * _HOUR_S
+
+
+def checks_of(context: Context) -> list[Check]:
+    """List the checks of a system, in the order in which `threefold check` shows them."""
+    groups = (_of_setup, _of_primary, _of_stores, _of_jobs, _of_machine, _of_alerts)
+    return [check for group in groups for check in group(context)]
+
+
+def _of_setup(context: Context) -> list[Check]:
+    """`threefold up` has just run these, so the leader begins with them after an hour."""
+    check = partial(Check, required=True, first_after_s=_HOUR_S)
+    run = partial(_imported_late, context)
+    of_primary = ("fsync", "full-page-writes", "invalid-indexes")
+    return [
+        check("primary", "the primary's settings are safe", run("primary", "check_primary"), of_primary, _HOUR_S),
+        check("stores", "the stores pass all tests", run("requirements", "check_stores")),
+        check("locks", "locked objects cannot be deleted", run("requirements", "check_locks"), ("lock",), _DAY_S),
+        check("keys", "the key survives a disaster", run("requirements", "check_keys")),
+        check("failover", "a fail-over is prepared", run("requirements", "check_failover")),
+        check("calls", "calls can be switched", run("requirements", "check_calls"), ("calls",), _HOUR_S),
+    ]
+
+
+def _of_primary(context: Context) -> list[Check]:
+    return [
+        Check(
+            "forecast",
+            "a login, a certificate or a slot will stop the protection",
+            partial(expiry.check_forecast, context),
+            expiry.KINDS,
+            every_s=_at_most(_MINUTE_S, context),
+            in_status=InStatus.ALWAYS,
+        ),
+        Check(
+            "unlogged-tables",
+            "a database has unlogged tables",
+            partial(unlogged.check_databases, context),
+            (unlogged.KIND,),
+            every_s=_at_most(_HOUR_S, context),
+            in_status=InStatus.ALWAYS,
+        ),
+    ]
+
+
+def _of_stores(context: Context) -> list[Check]:
+    return [
+        Check(
+            "conditional-create",
+            "each store refuses a second create",
+            partial(conditional_create.check_stores, context.parts.stores),
+            (conditional_create.KIND,),
+            every_s=_at_most(_MINUTE_S, context),
+            idle_every_s=_HOUR_S,
+        ),
+    ]
+
+
+def _of_jobs(context: Context) -> list[Check]:
+    alerts = context.settings.alerts
+    max_ages_s = {"snapshot": alerts.max_snapshot_age.total_seconds(), "scrub": alerts.max_scrub_age.total_seconds()}
+    return JobChecks(context.records, max_ages_s, schedule_of(context.settings), context.parts.clock).all()
+
+
+def _of_machine(context: Context) -> list[Check]:
+    check = partial(Check, every_s=_at_most(_LOCAL_S, context), of_leader=True)
+    return [
+        check("own-disk", "Threefold's disk has room", partial(disks.check_own, context), (disks.OWN,)),
+        check(
+            "primary-disk",
+            "the primary's disks have room",
+            partial(disks.check_primary, context),
+            (disks.PRIMARY,),
+            every_s=_at_most(_MINUTE_S, context),
+        ),
+        check(
+            "settings",
+            "the services use the present settings and keys",
+            processes.SettingsInUse(context).check,
+            (processes.OUTDATED, processes.UNUSABLE),
+        ),
+    ]
+
+
+def _of_alerts(context: Context) -> list[Check]:
+    return [
+        Check(
+            "alerts",
+            "alerts are delivered",
+            partial(receivers.check_delivery, context),
+            (UNDELIVERED,),
+            every_s=_at_most(_LOCAL_S, context),
+            of_leader=True,
+        ),
+        Check(
+            "receivers",
+            "the receivers of alerts can be reached",
+            partial(receivers.check_connections, context),
+            (UNREACHABLE,),
+            every_s=12 * _at_most(5 * _MINUTE_S, context),
+            first_after_s=_MINUTE_S,
+            of_leader=True,
+        ),
+    ]
+
+
+def _at_most(interval_s: float, context: Context) -> float:
+    """Return [alerts] refresh, or this interval if it is shorter."""
+    return min(context.settings.alerts.refresh.total_seconds(), interval_s)
+
+
+def _imported_late(context: Context, module: str, function: str) -> Callable[[], Awaitable[Sequence[Finding]]]:
+    """Name a check of this package whose imports would delay the start of `status` and of the protection."""
+    return lambda: getattr(import_module(f"{__package__}.{module}"), function)(context)

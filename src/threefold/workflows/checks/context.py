@@ -1,0 +1,44 @@
+"""What the checks work with, in a command or in the leader."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.operations.monitoring.job_checks import JobRecords
+from threefold.workflows.checks.settings_file import SettingsFile
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """The open system that is checked.
+
+    ``primary`` returns the address of the active site's primary, and ``timeout_s`` limits a query there. ``file`` and
+    ``delivery_failures`` belong to the leader: its settings file, and why each receiver has not got its last alert.
+    ``leader_is_elsewhere`` is None unless the process only observes, and need not be able to log in itself.
+    """
+
+    parts: Components
+    primary: Callable[[], PrimaryAddress]
+    records: JobRecords
+    timeout_s: float = 10.0
+    file: SettingsFile | None = None
+    delivery_failures: Callable[[], Mapping[str, str]] = dict
+    leader_is_elsewhere: bool | None = None
+
+    @property
+    def settings(self) -> Settings:
+        """Return the settings with which this process runs."""
+        return self.parts.settings
+
+    @property
+    def in_leader(self) -> bool:
+        """Return whether the checks run on schedule, and not for a command."""
+        return self.file is not None
+
+    def accepted(self) -> Collection[str]:
+        """Return [system] accept as the file has it now: accepting a finding needs no restart."""
+        return (self.file.newest if self.file else self.settings).system.accept

@@ -1,0 +1,70 @@
+"""Checks the room on the disk of Threefold's folder, and on those of the primary if it runs on this machine."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.threads import in_own_thread
+from threefold.kernel.words import size
+from threefold.postgres.sql import read_only_session
+from threefold.workflows.checks.context import Context
+
+OWN: Final = "own-disk"
+PRIMARY: Final = "primary-disk"
+_LOW_SHARE: Final = 0.1
+_OWN_BYTES: Final = 2**30
+_MIN_INODES: Final = 1000
+_FOLDERS: Final = """
+SELECT CASE WHEN pg_has_role('pg_read_all_settings', 'USAGE') THEN current_setting('data_directory') END AS data,
+       array(SELECT pg_tablespace_location(oid) FROM pg_tablespace) AS tablespaces,
+       inet_server_addr() IS NOT DISTINCT FROM inet_client_addr() AS is_local,
+       pg_size_bytes(current_setting('max_wal_size')) AS max_wal_bytes
+"""
+
+
+async def check_own(context: Context) -> list[Finding]:
+    """Warn if the disk with the settings, or the one with the guard's records, is almost full."""
+    settings = context.settings
+    cause = await _first_shortage([settings.folder, settings.path(settings.system.guard_dir)], _OWN_BYTES)
+    consequence = "on a full disk, Threefold can write no logs, and drills and undo fail"
+    return [Finding(OWN, Severity.WARNING, cause, "free room there, or enlarge the disk", consequence)] if cause else []
+
+
+async def check_primary(context: Context) -> list[Finding]:
+    """Warn if a disk of the primary is almost full. PostgreSQL does not report that, so another machine's is unknown."""
+    async with read_only_session(context.primary().dsn, timeout_s=context.timeout_s) as sql:
+        (row,) = await sql.rows(_FOLDERS)
+    if not (row["is_local"] and row["data"]):
+        return []
+    data = Path(row["data"])
+    folders = [data, data / "pg_wal", *(data / each for each in row["tablespaces"] if each)]
+    cause = await _first_shortage(folders, 2 * row["max_wal_bytes"])
+    remedy = "free room there, or enlarge the disk; never delete files in pg_wal"
+    return [Finding(PRIMARY, Severity.WARNING, cause, remedy, "PostgreSQL stops when it is full")] if cause else []
+
+
+def shortage(disk: os.statvfs_result, wanted_bytes: int) -> str:
+    """Say what a disk is short of, or return "". A small disk needs only a tenth of its size free."""
+    free = disk.f_bavail * disk.f_frsize
+    if free < min(wanted_bytes, _LOW_SHARE * disk.f_blocks * disk.f_frsize):
+        return f"has only {size(free)} free"
+    if disk.f_favail < min(_MIN_INODES, _LOW_SHARE * disk.f_files):
+        return f"has room for only {disk.f_favail} more files"
+    return ""
+
+
+async def _first_shortage(folders: list[Path], wanted_bytes: int) -> str:
+    for folder in folders:
+        try:  # a network disk can hang, and must not take a thread that the protection needs
+            disk = await asyncio.wrap_future(in_own_thread(partial(os.statvfs, folder)))
+        except OSError:  # absent, or inside a folder that only PostgreSQL may enter
+            continue
+        if lack := shortage(disk, wanted_bytes):
+            return f"the disk of {folder} on {socket.gethostname()} {lack}"
+    return ""

@@ -1,0 +1,141 @@
+"""Runs all checks now, for `threefold check`, and brings the leader's results up to date."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.assembly.bootstrap.components import Components, active_site_reader, primary_of
+from threefold.engine.health.acceptance import accepts, is_gap_key, quoted
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.beacon import LeaderStatus, read_leader, sequence
+from threefold.engine.health.checks import OVERDUE, Check, Results, reported, updated
+from threefold.engine.health.wake_up import CHECK_SESSION
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
+from threefold.operations.monitoring.check_runner import attempt
+from threefold.operations.monitoring.job_checks import JobRecords
+from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.postgres.sql import read_only_session
+from threefold.workflows.checks.catalogue import checks_of
+from threefold.workflows.checks.context import Context
+
+_LEADER_S: Final = 7.0  # until the leader has seen the request, run its checks, and written a beacon
+_CHECK_S: Final = 30.0
+_IS_STREAMING: Final = "SELECT 1 FROM pg_replication_slots WHERE slot_name = %s AND active"
+_POLL_S: Final = 0.5
+_OBSERVED: Final = ("guard-absent", "standby", "standby-machine", "archiver")  # acceptable, and without a `Check`
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """A finding of `threefold check`. ``required`` says that it concerns a requirement of the set-up."""
+
+    finding: Finding
+    required: bool = False
+    accepted: bool = False
+
+
+async def run_all(parts: Components) -> list[Checked]:
+    """Run every check, and add what only the leader can know. Of the passed ones, only requirements are returned."""
+    primary = asyncio.create_task(_active_primary(parts))
+    access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+    context = Context(parts, primary.result, JobRecords.in_stores(access))
+    checks = checks_of(context)
+    answers = await asyncio.gather(*(_answer(check, primary) for check in checks))
+    own = {check.name: updated(check, (), found) for check, found in zip(checks, answers, strict=True)}
+    of_leader = await _leaders_results(context, own)
+    result = [
+        Checked(each, check.required, _is_accepted(each, check, context))
+        for check, found in zip(checks, answers, strict=True)
+        for each in (*found, *(of_leader.get(check.name, ()) if check.of_leader else ()))
+        if check.required or each.severity is not Severity.OK
+    ]
+    result += [Checked(each, accepted=accepts(context.accepted(), each)) for each in of_leader.get(OVERDUE, ())]
+    result += map(Checked, _unused(context.accepted(), checks, result))
+    return list(_without_repetitions(result))
+
+
+async def _active_primary(parts: Components) -> PrimaryAddress:
+    """Return the active site's primary, or the configured one if that site is unknown."""
+    with suppress(ThreefoldError):
+        if primary := (await active_site_reader(parts)()).primary:
+            return primary
+    return primary_of(parts.settings)
+
+
+async def _answer(check: Check, primary: asyncio.Task[PrimaryAddress]) -> Sequence[Finding]:
+    """Run one check, and say in one finding what it could not find out."""
+    if check.required:
+        return await check.run()
+    await primary
+    found = await attempt(check, _CHECK_S)
+    if isinstance(found, str):
+        found = [Finding(check.name, Severity.UNKNOWN, found)]
+    known = [each for each in found if each.severity is not Severity.UNKNOWN]
+    if reasons := [each.cause for each in found if each.severity is Severity.UNKNOWN]:
+        cause = f"it is unknown whether {check.question} ({reasons[0]})"
+        known.append(Finding(f"{OVERDUE}/{check.name}", Severity.UNKNOWN, cause, subject=check.name))
+    return known
+
+
+async def _leaders_results(context: Context, own: Results) -> Results:
+    """If the leader's faults differ from ours, ask it to check again, and return its new results.
+
+    So `threefold status` and the alerts follow a repair or a new fault at once. A leader that has ended has no results.
+    """
+    parts = context.parts
+    with suppress(ThreefoldError):
+        first = await read_leader(parts.stores, parts.keyring)
+        if first is None or first.state == "stopped" or _faults(first.checks) == _faults(own):
+            return {}
+        async with read_only_session(context.primary().dsn, application_name=CHECK_SESSION) as sql:
+            if await sql.rows(_IS_STREAMING, context.primary().slot):
+                newest = await _agreeing_beacon(parts, first, own)
+                return newest.checks if sequence(newest) > sequence(first) else {}
+    return {}
+
+
+async def _agreeing_beacon(parts: Components, leader: LeaderStatus, own: Results) -> LeaderStatus:
+    """Wait for a beacon with the same faults as ``own``. Returns the newest one if none comes in time."""
+    deadline = parts.clock.monotonic() + _LEADER_S
+    while _faults(leader.checks) != _faults(own) and parts.clock.monotonic() < deadline:
+        await parts.clock.sleep(_POLL_S)
+        leader = await read_leader(parts.stores, parts.keyring) or leader
+    return leader
+
+
+def _faults(results: Results) -> set[str]:
+    return {each.id for each in reported(results) if each.is_fault}
+
+
+def _is_accepted(finding: Finding, check: Check, context: Context) -> bool:
+    """Decide whether the settings accept a fault. A requirement without which nothing works cannot be accepted."""
+    is_indispensable = finding.severity is Severity.CRITICAL and finding.kind not in check.kinds
+    return finding.is_fault and not is_indispensable and accepts(context.accepted(), finding)
+
+
+def _unused(accepted: Iterable[str], checks: Sequence[Check], found: Sequence[Checked]) -> Iterator[Finding]:
+    """Warn of each id in [system] accept that accepts nothing, such as a misspelt one."""
+    kinds = {OVERDUE, *_OBSERVED, *(kind for check in checks for kind in check.kinds)}
+    kinds |= {each.finding.kind for each in found}
+    for value in accepted:
+        if not is_gap_key(value) and value.partition("/")[0] not in kinds:
+            cause = f"{quoted(value)} names no finding that can be accepted"
+            remedy = "copy the id from `threefold check`, or remove it from `accept` in [system]"
+            yield Finding(f"accept/{value}", Severity.WARNING, cause, remedy, subject="accept")
+
+
+def _without_repetitions(found: Sequence[Checked]) -> Iterator[Checked]:
+    """Leave out an id that was shown already, reminders, and the unknown answers that a failed requirement explains."""
+    has_failed = any(each.required and each.finding.severity is Severity.CRITICAL for each in found)
+    shown = set()
+    for each in found:
+        finding = each.finding
+        is_explained = has_failed and finding.severity is Severity.UNKNOWN
+        if each.required or not (finding.id in shown or is_explained or finding.is_reminder):
+            yield each
+        shown.add(finding.id)

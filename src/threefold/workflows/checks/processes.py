@@ -1,0 +1,95 @@
+"""Checks that the services of the leader's machine use the present settings and keys, and could start with them."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from math import inf
+from typing import Final
+
+from threefold.assembly.bootstrap.components import primary_of, store_configs
+from threefold.assembly.bootstrap.in_use import FOLDER, fingerprints
+from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
+from threefold.assembly.settings.sections import Settings
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.keys import Keyring
+from threefold.kernel.version import version
+from threefold.operations.upgrade.processes import KnownProcess
+from threefold.operations.upgrade.registration import pid_of, runs_here, started_at
+from threefold.workflows.checks.context import Context
+from threefold.workflows.checks.settings_file import SettingsFile
+
+OUTDATED: Final = "settings-outdated"
+UNUSABLE: Final = "settings-unusable"
+_COMMANDS: Final = {"watch": "records watch"}
+_EDITING_S: Final = 600.0  # a change is usually followed by its restart, which needs no alert
+_REREAD_S: Final = 600.0  # a service with --all can reload without ending
+
+
+class SettingsInUse:
+    """Compares the file with what each service has registered. The stores are read only after the file has changed."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._compared: object = None
+        self._read_at = -inf
+        self._outdated: dict[KnownProcess, Finding] = {}
+
+    async def check(self) -> list[Finding]:
+        """Return a finding for each service that needs a restart, or one that says that a start would fail."""
+        parts, file = self._context.parts, self._context.file
+        if file is None:
+            return []
+        try:
+            settings, keyring = self._present(file)
+        except ThreefoldError as error:
+            cause = f"the settings or a secret cannot be used ({error.message})"
+            unusable = Finding(UNUSABLE, Severity.WARNING, cause, error.hint, "Threefold would fail at its next start")
+            return [unusable, Finding(OUTDATED, Severity.UNKNOWN, cause)]
+        present, now = (settings, keyring.key_id, keyring.newest), parts.clock.monotonic()
+        if present != self._compared or (self._outdated and now - self._read_at > _REREAD_S):
+            self._outdated = await self._outdated_services(file, keyring)
+            self._compared, self._read_at = present, now
+        self._outdated = {process: found for process, found in self._outdated.items() if runs_here(process)}
+        own = fingerprints("protect", parts.settings, parts.keyring)
+        return [*_differences("protect", own, fingerprints("protect", settings, keyring)), *self._outdated.values()]
+
+    def _present(self, file: SettingsFile) -> tuple[Settings, Keyring]:
+        """Read the settings, the secrets and the keys as a start would. Raises ThreefoldError."""
+        settings = file.read()
+        store_configs(settings)
+        primary_of(settings)
+        try:
+            return settings, keyring_from(settings)
+        except BadInput:
+            if opener_of_environment() is None:
+                raise
+            return settings, self._context.parts.keyring
+
+    async def _outdated_services(self, file: SettingsFile, keyring: Keyring) -> dict[KnownProcess, Finding]:
+        found = {}
+        for process in await self._context.parts.registry.processes():
+            used, present = dict(process.uses), fingerprints(process.role, file.newest, keyring)
+            is_comparable = used and process.version == version() and used[FOLDER] == present[FOLDER]
+            if not is_comparable or not runs_here(process) or pid_of(process) == str(os.getpid()):
+                continue
+            if started_at(process) + 1 > file.path.stat().st_mtime:  # its environment explains other settings
+                present = {"the master key": present["the master key"]}
+            for each in _differences(process.role, used, present):
+                found[process] = each
+        return found
+
+
+def _differences(role: str, used: Mapping[str, str], present: Mapping[str, str]) -> Iterator[Finding]:
+    if changed := [name for name, digest in present.items() if used.get(name) != digest and name != FOLDER]:
+        service = f"`threefold {_COMMANDS.get(role, role)}` on {socket.gethostname()}"
+        yield Finding(
+            f"{OUTDATED}/{role}",
+            Severity.WARNING,
+            f"{service} has started before a change of {', '.join(changed)}",
+            "restart its service, or `threefold up` if that runs it",
+            "the change has no effect there",
+            min_delay_s=_EDITING_S,
+        )

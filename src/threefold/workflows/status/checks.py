@@ -1,0 +1,29 @@
+"""Collects the findings of the checks for the status: the leader's, and those that are quick to measure again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+from threefold.engine.health.checks import Check, InStatus, Results, reported, updated
+from threefold.kernel.finding import Finding
+from threefold.operations.monitoring.check_runner import attempt
+from threefold.operations.status.recent import RecentAnswers
+
+
+async def read_findings(
+    checks: Sequence[Check], of_leader: Results, recent: RecentAnswers, timeout_s: float
+) -> tuple[Finding, ...]:
+    """Return the faults and notes of all checks. The leader's result stands for each that has no answer in time."""
+
+    async def result(check: Check) -> tuple[Finding, ...]:
+        before = of_leader.get(check.name, ())
+        if check.in_status is InStatus.NEVER or (check.in_status is InStatus.TO_CONFIRM and not before):
+            return before
+        key = " ".join(["check", check.name, *(each.id for each in before)])  # news of the leader outdates an answer
+        found = await recent.get(key, partial(attempt, check, timeout_s), keep=lambda each: not isinstance(each, str))
+        return before if isinstance(found, str) else updated(check, before, found)
+
+    own = zip((each.name for each in checks), await asyncio.gather(*map(result, checks)), strict=True)
+    return reported({**of_leader, **dict(own)})
