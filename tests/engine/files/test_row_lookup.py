@@ -24,10 +24,10 @@ from threefold.engine.health.left_out import Coverage
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.status.recent import RecentAnswers
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
+from threefold.workflows.checks.coverage import survey
 from threefold.workflows.status.left_out import read_applications
 
 PACE = Pace(first_s=0, second_look_s=0.123, poll_s=0.01)
@@ -225,10 +225,12 @@ async def test_the_role_gets_the_columns_of_the_queries_and_can_still_be_dropped
         said.clear()
         await administrator.allow_lookup(primary, "crm", [rows.references])
         assert said == []
-        watch = LeftOutWatch(Coverage(), clock, 300)
-        (gap,) = await watch.look(primary.dsn)
+        (gap,) = [
+            each for each in (await survey(Coverage(), primary.dsn, clock, 20, 20)).gaps if each.kind == "elsewhere"
+        ]
         await sql("ALTER TABLE zammad.store_files ENABLE ROW LEVEL SECURITY")
-        assert await watch.look(primary.dsn) == (gap,)
+        (unknown,) = (await survey(Coverage(), primary.dsn, clock, 20, 20)).unknown(Coverage())
+        assert unknown.id == gap.reason.id
         (counted,) = await find_elsewhere(primary.dsn, [application], clock, 20)
         assert isinstance(counted.error, BadInput)
         assert counted.error.message.startswith("the query for files at another provider is denied")

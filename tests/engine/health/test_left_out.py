@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,15 +14,16 @@ from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.settings.files import FileSet
 from threefold.cli.status import check, view
 from threefold.engine.health.applications import Application, presets
+from threefold.engine.health.checks import Check
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.left_out import Coverage
 from threefold.engine.health.protection import Commits, StoreSeen
 from threefold.kernel.clock import SystemClock
-from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.status.json_form import systems_json
 from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.files import object_keys
+from threefold.workflows.checks.coverage import OF_SETS, check_sets
 from threefold.workflows.status.left_out import read_applications
 
 __all__ = ["world"]  # a fixture
@@ -102,20 +104,20 @@ async def test_a_failed_search_for_applications_is_a_note() -> None:
 
 
 async def test_the_leader_reports_a_forgotten_set_until_it_is_known_to_be_accepted(world: World) -> None:
-    def lead(coverage: Coverage) -> Node:
+    def lead(*accept: str) -> Node:
         node = Node(world, leads=True)
-        node.monitor.left_out = LeftOutWatch(coverage, world.clock, 300)
+        context = Mock(parts=Mock(stores=node.links), present_settings=Mock(files=(), system=Mock(accept=accept)))
+        node.run_checks(Check("sets", "", lambda: check_sets(context), OF_SETS, 3600))
         return node
 
     for store in world.stores.values():
         await store.write(object_keys.numbered(object_keys.RUNS, "uploads", 1), b"claim")
-    leader = lead(Coverage())
+    leader = lead()
     assert await world.after(60) == ["left-out/set/uploads began"]
     assert (leader.state(), leader.value("protected")) == ("degraded", True)
     leader.links["S1"].requests = 0
     await world.after(300)
     assert leader.links["S1"].requests <= 15
-    assert not list(LeftOutWatch(Coverage(), world.clock, 300).findings(["left-out/set/uploads"]))
     leader.task.cancel()
-    lead(Coverage(accept=["set:uploads"]))
+    lead("set:uploads")
     assert await world.after(100) == ["left-out/set/uploads ended"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 
@@ -51,6 +52,6 @@ def test_damage_ends_only_where_a_snapshot_has_read() -> None:
 
 
 def test_damage_is_a_fault_and_unknown_is_none() -> None:
-    assert [each.is_fault for each in of_damage(KnownDamage(1, (PRIMARY,)))] == [True]
-    assert [each.is_fault for each in of_damage(KnownDamage())] == [False]
+    assert [each.is_fault for each in of_damage(KnownDamage(1, (PRIMARY,)), datetime.now(UTC))] == [True]
+    assert [each.is_fault for each in of_damage(KnownDamage(), datetime.now(UTC))] == [False]
     assert not list(of_damage(None))

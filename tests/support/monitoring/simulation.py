@@ -19,6 +19,8 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import discard_event
+from threefold.operations.monitoring.check_runner import CheckRunner
+from threefold.operations.monitoring.job_checks import JobChecks, JobRecords
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
@@ -79,9 +81,16 @@ class Node:
         self.world, self.links = world, {name: Link(store) for name, store in world.stores.items()}
         self.monitor = SystemMonitor(Notifier("crm", "node", world.clock, discard_event), world.clock, discard_event)
         self.monitor.limits = MonitorLimits(30, 300, {"snapshot": 0, "scrub": max_scrub_age_s, "drill": 0})
+        self.accept = []
+        records = JobRecords.cached(self.monitor.facts)
+        self.run_checks(*JobChecks(records, self.monitor.limits.max_ages_s, None, world.clock).all())
         self.monitor.notifier.channels = {"webhook": None}
         self.task = asyncio.create_task(self._run(leads))
         world.tasks.append(self.task)
+
+    def run_checks(self, *checks) -> None:
+        """Replace the checks, before the node has started."""
+        self.monitor.checks = CheckRunner(checks, lambda: self.accept, self.world.clock)
 
     def cut(self, *names: str) -> None:
         for name, link in self.links.items():
@@ -113,6 +122,7 @@ class Node:
                 1, "", "", "", 0, next(world.beats), "", "streaming", "", 1, 1, Lsn(0), Lsn(0), "sync", 0
             )
             status = replace(status, stores=lines, commits=world.commits, accepted_s=dict.fromkeys(reached, 2.0))
+            status = replace(status, checks=self.monitor.feed.checks)
             self.monitor.feed.written(status, {}, world.clock.monotonic())
             await write_leader(reached, status, KEYRING, world.clock)
             await world.clock.sleep(4)

@@ -33,9 +33,9 @@ def without_files(application: Application) -> Finding:
 def of_left_out(gaps: Iterable[LeftOut]) -> list[Finding]:
     """Turn each gap in the protection of files into a warning, or into a note if the settings accept the gap."""
     return [
-        Finding(f"left-out-{each.kind}/{each.subject}", Severity.OK, f"accepted: {each.text}", subject="files")
+        Finding(each.reason.id, Severity.OK, f"accepted: {each.text}", subject="files")
         if each.accepted
-        else Finding(f"left-out-{each.kind}/{each.subject}", Severity.WARNING, each.text, each.hint, subject="files")
+        else each.reason
         for each in gaps
     ]
 

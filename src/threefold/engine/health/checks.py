@@ -35,7 +35,8 @@ class Check:
     ``run`` returns the findings, or raises ThreefoldError if it has no answer. If it lacks the answer for only one
     store or database, it returns a finding of the severity UNKNOWN with that id.
 
-    Findings of the ``kinds`` change the state and raise alerts. Any other is advice, which `threefold check` shows.
+    ``kinds`` has the beginnings of the ids that change the state and raise alerts. Any other finding is advice, which
+    only `threefold check` shows.
     """
 
     name: str
@@ -56,7 +57,7 @@ def updated(check: Check, before: Iterable[Finding], found: Iterable[Finding]) -
     What is unknown now keeps its finding from ``before``. A requirement that is no longer met is only a warning,
     because commits are still protected.
     """
-    own = [each for each in found if each.kind in check.kinds]
+    own = [each for each in found if is_within(each.id, check.kinds)]
     unknown = [each.id for each in own if each.severity is Severity.UNKNOWN]
     kept = [each for each in before if each.severity is not Severity.OK and is_within(each.id, unknown)]
     known = [each for each in own if each.severity is not Severity.UNKNOWN]

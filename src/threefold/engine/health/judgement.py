@@ -24,7 +24,7 @@ from threefold.engine.health.commit_wait import (
     guard_stands_in,
 )
 from threefold.engine.health.files_condition import SetCondition, with_files
-from threefold.engine.health.left_out import LeftOut
+from threefold.engine.health.left_out import LEFT_OUT, LeftOut
 from threefold.engine.health.loss import Loss, loss_reasons
 from threefold.engine.health.protection import (
     Assessment,
@@ -134,7 +134,8 @@ def judge(core: Core, around: Surroundings) -> Health:
     """Combine all observations of a system into its state, with the reasons and the advice for the user."""
     commits = _of_commits(core)
     findings = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
-    accepted = tuple(each for each in findings if each.is_fault and accepts(around.accept, each))
+    of_files = [fault for each in around.files for fault in each.faults.values() if fault.severity is Severity.WARNING]
+    accepted = tuple(each for each in (*findings, *of_files) if each.is_fault and accepts(around.accept, each))
     faults = [each for each in findings if each.is_fault and each not in accepted]
     database = degraded(commits, [each for each in faults if each.severity is not Severity.CRITICAL])
     database = around.copy.added_to(database) if around.copy else database
@@ -143,7 +144,7 @@ def judge(core: Core, around: Surroundings) -> Health:
         for each in filter(None, [conflict(around.hosts)])
     ]
     added = several + ([_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses))
-    whole = _lacking(with_files(database, around.files), around.left_out)
+    whole = _lacking(with_files(database, [_without(each, accepted) for each in around.files]), around.left_out)
     critical = [each for each in faults if each.severity is Severity.CRITICAL]
     return Health(
         whole=_concluded(_with(_followed_by(whole, critical), added), core, around),
@@ -152,6 +153,11 @@ def judge(core: Core, around: Surroundings) -> Health:
         accepted=accepted,
         notes=tuple(each for each in findings if each.severity is Severity.NOTE),
     )
+
+
+def _without(files: SetCondition, accepted: Collection[Finding]) -> SetCondition:
+    """Remove a set's accepted faults. Its RPO stays as it was measured."""
+    return replace(files, faults={kind: each for kind, each in files.faults.items() if each not in accepted})
 
 
 def _followed_by(assessment: Assessment, critical: Sequence[Finding]) -> Assessment:
@@ -188,8 +194,8 @@ def _lacking(assessment: Assessment, left_out: Sequence[LeftOut]) -> Assessment:
 
     A disaster would lose these files, although commits wait for the stores.
     """
-    reasons = [each.reason for each in left_out if not each.accepted]
-    return replace(degraded(assessment, reasons), protected=False) if reasons else assessment
+    result = degraded(assessment, [each.reason for each in left_out if not each.accepted])
+    return replace(result, protected=False) if any(each.kind == LEFT_OUT for each in result.reasons) else result
 
 
 def _of_commits(core: Core) -> Assessment:

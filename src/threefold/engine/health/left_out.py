@@ -9,17 +9,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
+from threefold.engine.health.acceptance import accept_hint, accepts, is_accepted, quoted
 from threefold.engine.health.applications import Application, PresetFiles
 from threefold.engine.health.database_pattern import includes
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import plural
 
+LEFT_OUT: Final = "left-out"  # the kind of their findings
 SET: Final = "set"
 KEYS: Final = "keys"
 ELSEWHERE: Final = "elsewhere"
@@ -56,7 +57,9 @@ class LeftOut:
     @property
     def reason(self) -> Finding:
         """Return this gap as a reason why the protection is degraded."""
-        return Finding(f"left-out/{self.kind}/{self.subject}", Severity.WARNING, self.text, self.hint)
+        return Finding(
+            f"{LEFT_OUT}/{self.kind}/{self.subject}", Severity.WARNING, self.text, self.hint, subject="files"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +198,8 @@ class Coverage:
 
     def gap(self, kind: str, subject: str, text: str, remedy: str) -> LeftOut:
         """Build a gap, marked as accepted if the setting ``accept`` matches it."""
-        return LeftOut(kind, subject, text, remedy, is_accepted(f"{kind}:{subject}", self.accept))
+        gap = LeftOut(kind, subject, text, remedy)
+        return replace(gap, accepted=is_accepted(gap.key, self.accept) or accepts(self.accept, gap.reason))
 
 
 def set_names(application: Application, files: PresetFiles) -> tuple[str, ...]:

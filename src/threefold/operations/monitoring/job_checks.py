@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from math import isinf
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from threefold.engine.health.checks import Check, InStatus
 from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
@@ -57,8 +57,8 @@ class JobRecords:
         return cls(_value_of(facts.snapshots), _value_of(facts.scrub), _value_of(facts.drills), _value_of(facts.damage))
 
 
-def _value_of(cached: Cached[T]) -> Read[T]:
-    async def read() -> T | None:
+def _value_of(cached: Cached[Any]) -> Read[Any]:
+    async def read() -> object:
         return cached.value
 
     return read

@@ -46,7 +46,7 @@ class MailServer:
         self._in_session(lambda client: client.send_message(mail, self.sender, [recipient]))
 
     def try_recipient(self, recipient: str) -> None:
-        """Test that the server accepts the login, the sender and the recipient, and send nothing. Raises Unavailable."""
+        """Test that the server accepts the login, the sender and the recipient. Raises Unavailable."""
 
         def offer(client: smtplib.SMTP) -> None:
             client.ehlo_or_helo_if_needed()

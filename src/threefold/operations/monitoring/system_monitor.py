@@ -23,7 +23,7 @@ from threefold.engine.health.wake_up import may_wake, request_wake_up
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.finding import Finding
+from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.metrics import Sample
 from threefold.kernel.report import Report
 from threefold.kernel.start_order import after_starts
@@ -33,7 +33,6 @@ from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
-from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.monitoring.loss_watch import LossWatch
 from threefold.operations.monitoring.notifier import Notifier, receiver_of
 from threefold.operations.monitoring.site_faults import SiteFaults
@@ -67,7 +66,6 @@ class SystemMonitor:
         self.source: SourceFault | None = None
         self.sites: SiteFaults | None = None
         self.files = FilesFaults((), clock, SHORT_INTERVAL_S, 0.0)
-        self.left_out: LeftOutWatch | None = None
         self.setup = Setup()
         self.heartbeat: Heartbeat | None = None
         self.checks = CheckRunner((), tuple, clock)
@@ -111,8 +109,6 @@ class SystemMonitor:
             refresh["the heartbeat"] = partial(self.heartbeat.run, self._for_heartbeat, self._clock, self._report)
         if self.files.sets:
             refresh["the state of the files"] = partial(self.files.run, self._leads, access)
-        if self.left_out is not None:
-            refresh["the files that are left out"] = partial(self.left_out.run, self._leads, access, conninfo)
         try:
             async with background_tasks(refresh, self._clock, self._report):
                 yield
@@ -195,9 +191,8 @@ class SystemMonitor:
         found += faults.reasons_of(self.sites.findings if self.sites else ())
         files = self.files.conditions(commits_of(status)) if status else ()
         copy = self.source.copy if self.source else None
-        left_out = self.left_out.found if self.left_out and status else ()
         return Surroundings(
-            self.setup, found, files, self._losses.losses, self._servers.hosts, copy, left_out, self.checks.accepted()
+            self.setup, found, files, self._losses.losses, self._servers.hosts, copy, accept=self.checks.accepted()
         )
 
     def _for_heartbeat(self) -> list[str] | None:
@@ -228,8 +223,8 @@ class SystemMonitor:
         yield from faults.of_stores(condition, self.notifier.log.open_faults())
         # Only the leader: the caches of two processes would contradict each other for minutes.
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
-            yield from self.files.findings(commits_of(self.feed.status), self.notifier.log.open_faults())
-            yield from self.left_out.findings(self.notifier.log.open_faults()) if self.left_out else ()
+            for each in self.files.findings(commits_of(self.feed.status), self.notifier.log.open_faults()):
+                yield self.checks.unless_accepted(each) if each.severity is Severity.WARNING else each
             yield from self.checks.alerts(self.notifier.log.open_faults())
             yield from faults.of_upgrade(self.facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
             yield from self._losses.findings(self.notifier.log.open_faults())

@@ -49,6 +49,7 @@ class LockProof:
     detail: str
     hint: str = ""
     hides: bool = False
+    unanswered: bool = False  # the test says nothing about the locks
 
 
 async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901, PLR0911, PLR0912 - the steps of the proof, in their order
@@ -122,7 +123,11 @@ def _unproven(store: ObjectStore, answer: Unknown) -> LockProof:
     """Return the result after a request without an answer, which says nothing about the lock (invariant 7)."""
     detail = f"its locks could not be tested, because a request failed ({answer.reason})"
     return LockProof(
-        store.name, locked=False, detail=detail, hint="check the store and its permissions, then try again"
+        store.name,
+        locked=False,
+        detail=detail,
+        hint="check the store and its permissions, then try again",
+        unanswered=True,
     )
 
 

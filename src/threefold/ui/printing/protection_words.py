@@ -72,7 +72,9 @@ def measured_findings(level: Level, faults: Sequence[Fault], drills: Drills | No
 
     A finding's text is for all readers of the plan. Its remedy gives administrators the details and the command.
     """
-    return [*_protection(level, faults), *_drills(drills)]
+    others = [each for each in faults if not (drills and each in drills.faults)]
+    only_drills = faults and not others
+    return [*(() if only_drills else _protection(level, others)), *_drills(drills)]
 
 
 def _protection(level: Level, faults: Sequence[Fault]) -> Iterator[Finding]:

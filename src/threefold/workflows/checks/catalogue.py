@@ -16,7 +16,7 @@ from threefold.engine.health.checks import Check, InStatus
 from threefold.kernel.finding import Finding
 from threefold.operations.monitoring.job_checks import JobChecks
 from threefold.operations.monitoring.notifier import UNDELIVERED, UNREACHABLE
-from threefold.workflows.checks import conditional_create, disks, expiry, processes, receivers, unlogged
+from threefold.workflows.checks import conditional_create, coverage, disks, expiry, processes, receivers, unlogged
 from threefold.workflows.checks.context import Context
 
 _LOCAL_S: Final = 10.0  # for a check that reads only small files of this machine
@@ -27,7 +27,7 @@ _DAY_S: Final = 24 * _HOUR_S
 
 def checks_of(context: Context) -> list[Check]:
     """List the checks of a system, in the order in which `threefold check` shows them."""
-    groups = (_of_setup, _of_primary, _of_stores, _of_jobs, _of_machine, _of_alerts)
+    groups = (_of_setup, _of_primary, _of_files, _of_stores, _of_jobs, _of_machine, _of_alerts)
     return [check for group in groups for check in group(context)]
 
 
@@ -67,6 +67,34 @@ def _of_primary(context: Context) -> list[Check]:
     ]
 
 
+def _of_files(context: Context) -> list[Check]:
+    """`threefold status` looks for these gaps too, with less time (workflows/status/left_out.py)."""
+    refresh_s = _at_most(5 * _MINUTE_S, context)
+    return [
+        Check(
+            "applications",
+            "a database or a folder lacks a set of files",
+            partial(coverage.check_applications, context),
+            coverage.OF_APPLICATIONS,
+            every_s=_at_most(_MINUTE_S, context),
+        ),
+        Check(
+            "providers",
+            "an application has files at another provider",
+            partial(coverage.check_providers, context),
+            coverage.OF_PROVIDERS,
+            every_s=12 * refresh_s,
+        ),
+        Check(
+            "sets",
+            "the settings lack a stored set of files",
+            partial(coverage.check_sets, context),
+            coverage.OF_SETS,
+            every_s=12 * refresh_s,
+        ),
+    ]
+
+
 def _of_stores(context: Context) -> list[Check]:
     return [
         Check(
@@ -96,6 +124,12 @@ def _of_machine(context: Context) -> list[Check]:
             partial(disks.check_primary, context),
             (disks.PRIMARY,),
             every_s=_at_most(_MINUTE_S, context),
+        ),
+        check(
+            "store-keys",
+            "the present access keys are in use",
+            partial(processes.check_store_keys, context),
+            (processes.STORE_KEY,),
         ),
         check(
             "settings",

@@ -39,6 +39,11 @@ class Context:
         """Return whether the checks run on schedule, and not for a command."""
         return self.file is not None
 
+    @property
+    def present_settings(self) -> Settings:
+        """Return the last valid settings that the file had."""
+        return self.file.newest if self.file else self.settings
+
     def accepted(self) -> Collection[str]:
         """Return [system] accept as the file has it now: accepting a finding needs no restart."""
-        return (self.file.newest if self.file else self.settings).system.accept
+        return self.present_settings.system.accept

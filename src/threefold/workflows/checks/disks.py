@@ -37,7 +37,7 @@ async def check_own(context: Context) -> list[Finding]:
 
 
 async def check_primary(context: Context) -> list[Finding]:
-    """Warn if a disk of the primary is almost full. PostgreSQL does not report that, so another machine's is unknown."""
+    """Warn if a disk of the primary is almost full. That can be known only on the primary's machine."""
     async with read_only_session(context.primary().dsn, timeout_s=context.timeout_s) as sql:
         (row,) = await sql.rows(_FOLDERS)
     if not (row["is_local"] and row["data"]):

@@ -27,7 +27,13 @@ _LEADER_S: Final = 7.0  # until the leader has seen the request, run its checks,
 _CHECK_S: Final = 30.0
 _IS_STREAMING: Final = "SELECT 1 FROM pg_replication_slots WHERE slot_name = %s AND active"
 _POLL_S: Final = 0.5
-_OBSERVED: Final = ("guard-absent", "standby", "standby-machine", "archiver")  # acceptable, and without a `Check`
+_OBSERVED: Final = (
+    "files",
+    "guard-absent",
+    "standby",
+    "standby-machine",
+    "archiver",
+)  # acceptable, and without a `Check`
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +46,7 @@ class Checked:
 
 
 async def run_all(parts: Components) -> list[Checked]:
-    """Run every check, and add what only the leader can know. Of the passed ones, only requirements are returned."""
+    """Run every check, and add what only the leader can know. A passed one is shown only if it has a subject."""
     primary = asyncio.create_task(_active_primary(parts))
     access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
     context = Context(parts, primary.result, JobRecords.in_stores(access))
@@ -52,7 +58,7 @@ async def run_all(parts: Components) -> list[Checked]:
         Checked(each, check.required, _is_accepted(each, check, context))
         for check, found in zip(checks, answers, strict=True)
         for each in (*found, *(of_leader.get(check.name, ()) if check.of_leader else ()))
-        if check.required or each.severity is not Severity.OK
+        if each.subject or each.severity is not Severity.OK
     ]
     result += [Checked(each, accepted=accepts(context.accepted(), each)) for each in of_leader.get(OVERDUE, ())]
     result += map(Checked, _unused(context.accepted(), checks, result))
@@ -76,9 +82,9 @@ async def _answer(check: Check, primary: asyncio.Task[PrimaryAddress]) -> Sequen
     if isinstance(found, str):
         found = [Finding(check.name, Severity.UNKNOWN, found)]
     known = [each for each in found if each.severity is not Severity.UNKNOWN]
-    if reasons := [each.cause for each in found if each.severity is Severity.UNKNOWN]:
-        cause = f"it is unknown whether {check.question} ({reasons[0]})"
-        known.append(Finding(f"{OVERDUE}/{check.name}", Severity.UNKNOWN, cause, subject=check.name))
+    if unknown := [each for each in found if each.severity is Severity.UNKNOWN]:
+        cause = f"it is unknown whether {check.question} ({unknown[0].cause})"
+        known.append(Finding(f"{OVERDUE}/{check.name}", Severity.UNKNOWN, cause, unknown[0].remedy, subject=check.name))
     return known
 
 
@@ -120,7 +126,7 @@ def _is_accepted(finding: Finding, check: Check, context: Context) -> bool:
 
 def _unused(accepted: Iterable[str], checks: Sequence[Check], found: Sequence[Checked]) -> Iterator[Finding]:
     """Warn of each id in [system] accept that accepts nothing, such as a misspelt one."""
-    kinds = {OVERDUE, *_OBSERVED, *(kind for check in checks for kind in check.kinds)}
+    kinds = {OVERDUE, *_OBSERVED, *(kind.partition("/")[0] for check in checks for kind in check.kinds)}
     kinds |= {each.finding.kind for each in found}
     for value in accepted:
         if not is_gap_key(value) and value.partition("/")[0] not in kinds:

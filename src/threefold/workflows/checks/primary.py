@@ -7,37 +7,27 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, active_site_reader, primary_of
-from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.bootstrap.site_paths import spool_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check import unattended
-from threefold.engine.check.applications import of_left_out, without_files, written_after_row
 from threefold.engine.check.cluster_rules import judge_cluster, with_catch_up
 from threefold.engine.check.log_check import LogCheck, check_log
 from threefold.engine.check.queries import judge, query_primary, try_replication
 from threefold.engine.check.recovery_machine import check_machines
 from threefold.engine.failover.preflight import check_cluster_site
-from threefold.engine.files.rows_elsewhere import find_elsewhere
 from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.health.applications import Application, lacking_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
-from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.workflows.checks.context import Context
-
-_LISTING_S: Final = 10.0
-_ROWS_S: Final = 20.0
 
 
 async def check_primary(context: Context) -> list[Finding]:
     """Check the active site. The leader checks only the primary's settings, because it observes the rest anyway."""
     if not context.in_leader:
-        findings, forgotten = await asyncio.gather(_active_site(context.parts), _forgotten_sets(context.parts))
-        return [*findings, *forgotten]
+        return await _active_site(context.parts)
     primary = context.primary()
     facts = await query_primary(primary.dsn, primary.slot)
     found = judge(facts, sync=context.settings.system.durability == "sync", application_name=primary.application_name)
@@ -81,27 +71,9 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
     if facts.manager is not None:
         has_folder = parts.settings.sites()[0].data_dir is not None
         findings += check_cluster_site(facts.manager, parts.settings.failover.policy, data_dir_set=has_folder)
-    known = [each.application for each in facts.databases if each.application]
-    findings += await _applications(parts, primary.dsn, known)
     findings += await _files(parts, primary.dsn, site)
     findings += unattended.of_guard(facts, 1 + len(primary.agents)) if parts.settings.system.max_wait else ()
     return [connection, *findings, *await check_machines(primary.dsn, facts.major, parts.binaries)]
-
-
-async def _applications(parts: Components, dsn: str, known: list[Application]) -> list[Finding]:
-    """Name the files of known applications that no set protects."""
-    coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
-    counted = await find_elsewhere(dsn, coverage.to_count(known), parts.clock, _ROWS_S)
-    return [
-        *map(without_files, lacking_files(known, coverage.sets)),
-        *of_left_out([*coverage.missing_keys(known), *coverage.files_elsewhere(counted)]),
-        *(
-            Finding(f"files-unchecked/{each.application.database}", Severity.WARNING, text, error.hint, subject="files")
-            for each in counted
-            for text, error in coverage.not_counted([each])
-        ),
-        *(written_after_row(known) if coverage.sets else ()),
-    ]
 
 
 async def _files(parts: Components, dsn: str | None, site: str) -> list[Finding]:
@@ -110,16 +82,6 @@ async def _files(parts: Components, dsn: str | None, site: str) -> list[Finding]
     from threefold.workflows.files_check import check_files  # noqa: PLC0415 - only with [[files]]
 
     return await check_files(parts, dsn, site)
-
-
-async def _forgotten_sets(parts: Components) -> list[Finding]:
-    """The sets that only the stores know. The stores have their own findings if too few answer."""
-    coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
-    try:
-        async with asyncio.timeout(_LISTING_S):
-            return of_left_out(coverage.forgotten_sets(await stored_sets(parts.stores)))
-    except (ThreefoldError, TimeoutError):
-        return []
 
 
 async def _snapshot_interval(parts: Components) -> timedelta | None:

@@ -23,9 +23,27 @@ from threefold.workflows.checks.settings_file import SettingsFile
 
 OUTDATED: Final = "settings-outdated"
 UNUSABLE: Final = "settings-unusable"
+STORE_KEY: Final = "store-key"
 _COMMANDS: Final = {"watch": "records watch"}
 _EDITING_S: Final = 600.0  # a change is usually followed by its restart, which needs no alert
 _REREAD_S: Final = 600.0  # a service with --all can reload without ending
+
+
+async def check_store_keys(context: Context) -> list[Finding]:
+    """Return a finding for each store whose changed access key this process could not adopt."""
+    remedy = "correct the key or its file; it is then used without a restart"
+    consequence = "the store is lost when the previous key is revoked, or at the next start"
+    troubles = {name: store.key_trouble for name, store in context.parts.stores.items() if store.key_trouble}
+    return [
+        Finding(
+            f"{STORE_KEY}/{name}",
+            Severity.WARNING,
+            f"cannot use the access key of store {name} ({why})",
+            remedy,
+            consequence,
+        )
+        for name, why in troubles.items()
+    ]
 
 
 class SettingsInUse:
@@ -59,7 +77,8 @@ class SettingsInUse:
     def _present(self, file: SettingsFile) -> tuple[Settings, Keyring]:
         """Read the settings, the secrets and the keys as a start would. Raises ThreefoldError."""
         settings = file.read()
-        store_configs(settings)
+        if settings.store != self._context.settings.store:  # otherwise `check_store_keys` reports their secrets
+            store_configs(settings)
         primary_of(settings)
         try:
             return settings, keyring_from(settings)

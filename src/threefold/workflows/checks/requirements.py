@@ -94,7 +94,7 @@ async def check_locks(context: Context) -> list[Finding]:
 
 
 def _lock_severity(proof: LockProof, context: Context) -> Severity:
-    """Rate a store's locks. That a delete can hide objects is advice for the set-up, and no fault of a running system."""
+    """Rate a store's locks. That a delete can hide objects is advice for the set-up, and no fault."""
     if proof.locked:
         return Severity.WARNING if proof.hides and not context.in_leader else Severity.OK
     return Severity.UNKNOWN if proof.unanswered and context.in_leader else Severity.CRITICAL

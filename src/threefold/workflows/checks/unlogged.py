@@ -1,4 +1,4 @@
-"""Finds the unlogged tables of all databases. PostgreSQL writes no WAL for them, so a recovery cannot have their rows."""
+"""Finds the unlogged tables of all databases. PostgreSQL writes no WAL for them, so a recovery lacks their rows."""
 
 from __future__ import annotations
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.alerts import channels_of, check_secrets, heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
-from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import PrimaryAddress
@@ -24,7 +23,6 @@ from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
 from threefold.operations.monitoring.job_checks import JobRecords
-from threefold.operations.monitoring.left_out_watch import LeftOutWatch
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
@@ -176,7 +174,6 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     monitor.source, monitor.sites, monitor.setup = _source_fault(settings), _site_faults(settings), setup_of(settings)
     monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
     monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
-    monitor.left_out = LeftOutWatch(coverage_of(settings.files, settings.system.accept), SystemClock(), refresh_s)
     try:
         if alerts.faults:
             check_secrets(settings)

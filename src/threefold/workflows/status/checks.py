@@ -6,23 +6,28 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
-from threefold.engine.health.checks import Check, InStatus, Results, reported, updated
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.checks import Check, InStatus, reported, updated
 from threefold.kernel.finding import Finding
 from threefold.operations.monitoring.check_runner import attempt
 from threefold.operations.status.recent import RecentAnswers
 
 
 async def read_findings(
-    checks: Sequence[Check], of_leader: Results, recent: RecentAnswers, timeout_s: float
+    checks: Sequence[Check], leader: LeaderStatus | None, recent: RecentAnswers, timeout_s: float
 ) -> tuple[Finding, ...]:
     """Return the faults and notes of all checks. The leader's result stands for each that has no answer in time."""
+    of_leader = leader.checks if leader else {}
 
     async def result(check: Check) -> tuple[Finding, ...]:
+        if check.of_leader and leader and leader.state == "stopped":
+            return ()
         before = of_leader.get(check.name, ())
         if check.in_status is InStatus.NEVER or (check.in_status is InStatus.TO_CONFIRM and not before):
             return before
-        key = " ".join(["check", check.name, *(each.id for each in before)])  # news of the leader outdates an answer
-        found = await recent.get(key, partial(attempt, check, timeout_s), keep=lambda each: not isinstance(each, str))
+        found = await recent.get(
+            f"check {check.name}", partial(attempt, check, timeout_s), keep=lambda each: not isinstance(each, str)
+        )
         return before if isinstance(found, str) else updated(check, before, found)
 
     own = zip((each.name for each in checks), await asyncio.gather(*map(result, checks)), strict=True)

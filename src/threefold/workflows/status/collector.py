@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from datetime import datetime
@@ -17,36 +16,33 @@ from threefold.assembly.bootstrap.components import (
     named_stores,
     open_stores,
     primary_of,
-    warm_site,
 )
 from threefold.assembly.bootstrap.files_rows import coverage_of
-from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.health.applications import lacking_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
+from threefold.engine.health.checks import reported
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files
-from threefold.engine.health.judgement import Core, Surroundings, judge
+from threefold.engine.health.judgement import Core
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.engine.production.standing import Role, Standing
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
-from threefold.engine.snapshot.damaged_pages import read_damage
+from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.run_queue import run_queue_wait_s
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
-from threefold.operations.monitoring.faults import reasons_of
 from threefold.operations.monitoring.job_checks import JobRecords
-from threefold.operations.monitoring.site_faults import ask_archiver, of_standbys
+from threefold.operations.monitoring.site_faults import ask_archiver
 from threefold.operations.monitoring.stored_facts import Drills, StoreAccess, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts
 from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
@@ -72,11 +68,11 @@ from threefold.workflows.checks.catalogue import checks_of
 from threefold.workflows.checks.context import Context
 from threefold.workflows.idle_leader import wake_for_status
 from threefold.workflows.status.checks import read_findings
+from threefold.workflows.status.conclusion import UNJUDGED, concluded, is_elsewhere
 from threefold.workflows.status.file_sets import wanted_sets, with_holds, with_restores
-from threefold.workflows.status.health import setup_of
 from threefold.workflows.status.left_out import ApplicationsSeen, read_applications, read_stored_sets
 from threefold.workflows.status.memory import StatusMemory
-from threefold.workflows.status.sites import read_sites
+from threefold.workflows.status.sites import active_dsn, read_sites
 from threefold.workflows.status.standing import (
     or_remembered,
     read_standing,
@@ -194,18 +190,13 @@ class _Queries:
         if has_quorum:
             self._deadline = max(self._deadline, self._clock.monotonic() + _JOURNAL_TIMEOUT_S)
         sites = await self._before_deadline(read_sites(self._parts, memory), _UNKNOWN_SITES)
-        dsn = memory.dsn = self._active_dsn(sites, leader) or self._settings.system.dsn
+        dsn = memory.dsn = active_dsn(self._settings, sites, leader) or self._settings.system.dsn
         if dsn != expected_dsn:
             source.cancel()
             query, source, hosts = self._ask_site(dsn)
         primary = await query
         standing = asyncio.create_task(self._read_standing(dsn, primary, leader)) if has_quorum else None
-        records = replace(
-            JobRecords.in_stores(self._access()),
-            drills=partial(asyncio.shield, drills),
-            damage=partial(asyncio.shield, damage),
-        )
-        checked = asyncio.create_task(self._check(dsn, primary, leader, records)) if searches else None
+        checked = asyncio.create_task(self._check(dsn, primary, leader, drills, damage)) if searches else None
         applications = asyncio.create_task(self._recognise(dsn, searches and isinstance(primary, PrimaryAnswer)))
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
@@ -219,21 +210,15 @@ class _Queries:
         history = await self._before_deadline(drills, None)
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
         drilled = drill_status(history, schedule_of(self._settings), now) if history else None
-        faults = [*findings, *self._site_reasons(sites, archiver)]
         files, sizes = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
         stored = await self._before_deadline(sets, None) if sets else None
         found, lost = await applications, await self._before_deadline(losses, None)
-        left_out = (*self._coverage.forgotten_sets(stored or ()), *found.gaps)
-        around = Surroundings(setup_of(self._settings), faults, files, lost if leader else (), await hosts, copy)
-        health = judge(core, replace(around, left_out=left_out, accept=system.accept))
         status = ProtectionStatus(
-            system.name, system.site, now, health.whole, sites, stores, leader, seen, copy, drilled
+            system.name, system.site, now, UNJUDGED, sites, stores, leader, seen, copy, drilled, damaged, files
         )
-        status = replace(status, damage=damaged, files=files, database=health.database, stored_files=sizes)
-        status = replace(status, accepted=health.accepted, notes=health.notes)
-        known = lacking_files(found.applications, self._coverage.sets) if recognises else ()
-        status = replace(status, left_out=left_out, stored_sets=stored, applications=known, files_notes=found.notes)
         status = replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
+        status = replace(status, stored_files=sizes, stored_sets=stored)
+        status = concluded(status, core, [*findings, *archiver], found, self._settings, recognises=recognises)
         return with_standing(status, await standing) if standing else status
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
@@ -318,7 +303,8 @@ class _Queries:
         if probe is not None and has_quorum:
             looked = await self._before_deadline(probe.look(self._parts.stores), object())
         led = (leader.epoch, leader.state, leader.snapshot_pending, leader.voters) if leader else ()
-        self._memory.recent.expect((led, looked))
+        found = [each.id for each in reported(leader.checks)] if leader else []
+        self._memory.recent.expect((led, looked, *found))
 
     async def _read_membership(self) -> Membership | None:
         silent = self._memory.silent
@@ -440,25 +426,24 @@ class _Queries:
         except ThreefoldError as error:
             return error
 
-    def _site_reasons(self, sites: Sites, archiver: list[Finding]) -> list[Finding]:
-        faults = archiver
-        if sites.active is not None:
-            warm = warm_site(self._settings)
-            faults = [*of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm), *archiver]
-        return reasons_of(faults)
-
     async def _check(
-        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None, records: JobRecords
+        self,
+        dsn: str,
+        primary: PrimaryAnswer | ThreefoldError,
+        leader: LeaderStatus | None,
+        drills: Awaitable[Drills | None],
+        damage: Awaitable[KnownDamage | None],
     ) -> tuple[Finding, ...]:
         def address() -> PrimaryAddress:
             if isinstance(primary, Unavailable):  # further logins would only take time
                 raise primary
             return self._primary(dsn)[0]
 
-        elsewhere = leader is not None and leader.host != socket.gethostname()
-        context = Context(self._parts, address, records, _COPY_TIMEOUT_S, leader_is_elsewhere=elsewhere)
+        records = JobRecords.in_stores(self._access())
+        records = replace(records, drills=partial(asyncio.shield, drills), damage=partial(asyncio.shield, damage))
+        context = Context(self._parts, address, records, _COPY_TIMEOUT_S, leader_is_elsewhere=is_elsewhere(leader))
         left_s = max(self._deadline - self._clock.monotonic(), 0.05)
-        return await read_findings(checks_of(context), leader.checks if leader else {}, self._memory.recent, left_s)
+        return await read_findings(checks_of(context), leader, self._memory.recent, left_s)
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError) or primary.archiver == "off":
@@ -474,18 +459,6 @@ class _Queries:
         from threefold.assembly.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
 
         return await copy_condition(self._settings, dsn, _COPY_TIMEOUT_S)
-
-    def _active_dsn(self, sites: Sites, leader: LeaderStatus | None) -> str | None:
-        """The DSN of the site that the last switch made active.
-
-        If the journal is unreadable, that of the leader's site. None if neither is known.
-        """
-        last_switch = next((each for each in reversed(sites.switches.all) if each.took_over), None)
-        own = dsn_outside_switch(self._settings, last_switch.number, last_switch.target) if last_switch else None
-        if dsn := own or sites.switches.active("").dsn:
-            return dsn
-        site = last_switch.target if last_switch else leader.site if leader and sites.active is None else ""
-        return next((each.dsn for each in self._settings.sites() if each.name == site), None) if site else None
 
     async def _before_deadline(self, work: Coroutine[Any, Any, T] | asyncio.Task[T], default: U) -> T | U:
         """The result of ``work``, or ``default`` at the deadline. The task is then cancelled, and not awaited."""

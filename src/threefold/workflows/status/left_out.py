@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.engine.check.applications import written_after_row
 from threefold.engine.health.applications import Application
-from threefold.engine.health.left_out import NOT_RECOGNISED, Coverage, LeftOut, RowsElsewhere
-from threefold.engine.health.recognition import recognise
-from threefold.engine.health.uncovered import find_uncovered
+from threefold.engine.health.checks import is_within
+from threefold.engine.health.left_out import LEFT_OUT, NOT_RECOGNISED, Coverage, LeftOut
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.finding import Finding
 from threefold.operations.status.recent import RecentAnswers
 from threefold.storage.files.set_stores import stored_sets
+from threefold.workflows.checks.coverage import OF_APPLICATIONS, OF_PROVIDERS, OF_SETS, survey
 
 _RECOGNITION_S: Final = 2.0
 _ROWS_S: Final = 2.0
@@ -30,6 +30,16 @@ class ApplicationsSeen:
     applications: tuple[Application, ...] = ()
     gaps: tuple[LeftOut, ...] = ()
     notes: tuple[str, ...] = ()
+    unknown: tuple[str, ...] = (*OF_APPLICATIONS, *OF_PROVIDERS)  # how the ids begin of the gaps that may exist too
+
+
+def without_measured(
+    findings: Iterable[Finding], seen: ApplicationsSeen, *, knows_sets: bool, sees_folders: bool
+) -> list[Finding]:
+    """Remove the leader's findings about gaps for which this process has just looked itself."""
+    unknown = [*seen.unknown, *(() if knows_sets else OF_SETS), *(() if sees_folders else OF_APPLICATIONS)]
+    own = {each.reason.id for each in seen.gaps}
+    return [each for each in findings if each.kind != LEFT_OUT or (is_within(each.id, unknown) and each.id not in own)]
 
 
 async def read_stored_sets(parts: Components, recent: RecentAnswers) -> tuple[str, ...] | None:
@@ -51,17 +61,11 @@ async def read_applications(
 
 
 async def _look(coverage: Coverage, dsn: str, clock: Clock) -> ApplicationsSeen:
-    found = await recognise(dsn, timeout_s=_RECOGNITION_S, within_s=_RECOGNITION_S)
-    counted: tuple[RowsElsewhere, ...] = ()
-    if wanted := coverage.to_count(found.applications):
-        from threefold.engine.files.rows_elsewhere import find_elsewhere  # noqa: PLC0415 - only for such applications
-
-        counted = await find_elsewhere(dsn, wanted, clock, _ROWS_S)
+    found = await survey(coverage, dsn, clock, _RECOGNITION_S, _ROWS_S)
     notes = list(coverage.not_recognised(found.unseen))
-    for text, error in coverage.not_counted(counted):
+    for text, error in coverage.not_counted(found.counted):
         notes.append(f"{text}; {_MORE_TIME if isinstance(error, Unavailable) else error.hint}")
-    notes += [each.text for each in written_after_row(found.applications)] if coverage.sets else []
-    uncovered = await find_uncovered(coverage, found.applications)
-    notes += [f"{each.text}; {each.remedy}" for each in uncovered.notes]
-    gaps = (*uncovered.gaps, *coverage.missing_keys(found.applications), *coverage.files_elsewhere(counted))
-    return ApplicationsSeen(found.applications, gaps, tuple(notes))
+    notes += ["; ".join(filter(None, [each.text, each.remedy])) for each in found.notes]
+    return ApplicationsSeen(
+        found.applications, found.gaps, tuple(notes), tuple(each.id for each in found.unknown(coverage))
+    )

@@ -6,11 +6,15 @@ import asyncio
 from datetime import datetime
 from functools import partial
 
-from threefold.assembly.bootstrap.components import Components, journal_of
-from threefold.assembly.settings.sections import Site
+from threefold.assembly.bootstrap.components import Components, journal_of, warm_site
+from threefold.assembly.bootstrap.guard import dsn_outside_switch
+from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
 from threefold.engine.failover.switching.steps import Active, Switches
+from threefold.engine.health.beacon import LeaderStatus
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding
+from threefold.operations.monitoring.site_faults import of_standbys
 from threefold.operations.status.system_status import Sites
 from threefold.workflows.status.memory import StatusMemory
 
@@ -59,3 +63,23 @@ def _find_former_primary(sites: tuple[Site, ...], active: Active | None) -> tupl
         if not (data_dir / "standby.signal").exists():
             return site.name, str(data_dir)
     return None
+
+
+def active_dsn(settings: Settings, sites: Sites, leader: LeaderStatus | None) -> str | None:
+    """The DSN of the site that the last switch made active.
+
+    If the journal is unreadable, that of the leader's site. None if neither is known.
+    """
+    last_switch = next((each for each in reversed(sites.switches.all) if each.took_over), None)
+    own = dsn_outside_switch(settings, last_switch.number, last_switch.target) if last_switch else None
+    if dsn := own or sites.switches.active("").dsn:
+        return dsn
+    site = last_switch.target if last_switch else leader.site if leader and sites.active is None else ""
+    return next((each.dsn for each in settings.sites() if each.name == site), None) if site else None
+
+
+def standby_findings(settings: Settings, sites: Sites, now: datetime) -> list[Finding]:
+    """Judge the standbys, if the active site is known."""
+    if sites.active is None:
+        return []
+    return list(of_standbys(sites.agents, now, active=sites.active.site, warm=warm_site(settings)))

@@ -1,0 +1,65 @@
+"""Completes a status with the judgement of all that the collector (collector.py) has observed."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from threefold.assembly.bootstrap.files_rows import coverage_of
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.health.applications import lacking_files
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.judgement import Core, Surroundings, judge
+from threefold.engine.health.protection import Assessment, Protection
+from threefold.kernel.finding import Finding
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.workflows.status.health import setup_of
+from threefold.workflows.status.left_out import ApplicationsSeen, without_measured
+from threefold.workflows.status.sites import standby_findings
+
+UNJUDGED: Final = Assessment(Protection.UNKNOWN, False, ())
+
+
+def concluded(
+    status: ProtectionStatus,
+    core: Core,
+    findings: Sequence[Finding],
+    seen: ApplicationsSeen,
+    settings: Settings,
+    *,
+    recognises: bool,
+) -> ProtectionStatus:
+    """Add the state and its reasons. With ``recognises``, the status also names the applications without [[files]]."""
+    coverage = coverage_of(settings.files, settings.system.accept)
+    left_out = (*coverage.forgotten_sets(status.stored_sets or ()), *seen.gaps)
+    faults = without_measured(
+        findings, seen, knows_sets=status.stored_sets is not None, sees_folders=not is_elsewhere(status.leader)
+    )
+    around = Surroundings(
+        setup=setup_of(settings),
+        faults=[*standby_findings(settings, status.sites, status.at), *faults],
+        files=status.files,
+        losses=status.losses if status.leader else (),
+        hosts=status.hosts,
+        copy=status.source,
+        left_out=left_out,
+        accept=settings.system.accept,
+    )
+    health = judge(core, around)
+    return replace(
+        status,
+        assessment=health.whole,
+        database=health.database,
+        accepted=health.accepted,
+        notes=health.notes,
+        left_out=left_out,
+        applications=lacking_files(seen.applications, coverage.sets) if recognises else (),
+        files_notes=seen.notes,
+    )
+
+
+def is_elsewhere(leader: LeaderStatus | None) -> bool:
+    """Decide whether the leader runs on another host than this process."""
+    return leader is not None and leader.host != socket.gethostname()
