@@ -228,11 +228,6 @@ def test_role_and_database_overrides_are_reported_with_their_reset() -> None:
         (replace(GOOD, slots=tuple("abcdefghij")), "max_replication_slots", Severity.CRITICAL),
         (replace(GOOD, standbys=(DRAAS_SERVER, DRAAS_SERVER)), "application_name", Severity.CRITICAL),
         (replace(GOOD, pending_restart=("wal_level",)), "restart", Severity.WARNING),
-        (
-            replace(GOOD, databases=(DatabaseFacts("d", unlogged=("t",)),)),
-            "unlogged tables",
-            Severity.WARNING,
-        ),
         (replace(GOOD, databases=(DatabaseFacts("d", unseen="no"),)), "databases", Severity.WARNING),
     ],
 )

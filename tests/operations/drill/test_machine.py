@@ -7,13 +7,10 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
 from tests.support.waiting import delay
-from threefold.cli.status.check import of_all
-from threefold.engine.health.protection import Assessment, Protection
 from threefold.engine.recover.folder.running_mark import is_present, present, watching
 from threefold.kernel.clock import SystemClock
 from threefold.operations.drill.application import ApplicationCheck, with_application
@@ -101,15 +98,3 @@ def test_a_recovery_that_has_ended_is_still_noticed() -> None:
             with present("recover", system):
                 pass
         assert (is_present("recover", system), has_begun(), has_begun()) == (False, True, True)
-
-
-def test_a_system_with_an_overdue_drill_is_a_warning_and_still_counts_as_protected() -> None:
-    protected = Assessment(Protection.PROTECTED, protected=True, reasons=())
-    systems = [
-        Mock(system=name, assessment=protected, drill_faults=(), has_open_loss=False) for name in ("crm", "shop")
-    ]
-    assert of_all(systems)[1] == 0
-    systems[1].drill_faults = ("overdue",)
-    line, code = of_all(systems)
-    assert (code, "protected=2;" in line) == (1, True)
-    assert line.startswith("THREEFOLD WARNING - shop has an overdue or failed drill, 2 of 2 systems protected")

@@ -136,7 +136,7 @@ async def _protect(
     async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents, clock, report):
         while not stop.is_set():
             try:
-                async with monitors.observing(found, open_parts(found, verb="protect")) as (parts, feed):
+                async with monitors.observing(found, open_parts(found, verb="protect"), config) as (parts, feed):
                     renewal = renewal_of(parts)
                     tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, report)}
                     guard = GuardUpkeep(

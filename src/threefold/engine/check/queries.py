@@ -164,20 +164,16 @@ async def _size(sql: SqlLink) -> int | None:
 async def _databases(dsn: str, sql: SqlLink) -> tuple[DatabaseFacts, ...]:
     """Collect the facts of each database that allows connections, with a session in each.
 
-    Unlogged tables are visible only from within their database.
+    Indexes and tables are visible only from within their database.
     """
     found = await sql.rows("SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY datname")
     return tuple([await _database(dsn, row["datname"]) for row in found])
 
 
 async def _database(dsn: str, name: str) -> DatabaseFacts:
-    """Find one database's unlogged tables, invalid unique indexes and application, or why it cannot be read."""
+    """Find one database's invalid unique indexes and application, or why it cannot be read."""
     try:
         async with read_only_session(dsn, dbname=name, timeout_s=10) as inside:
-            tables = await inside.rows(
-                "SELECT oid::regclass::text AS name FROM pg_class"
-                " WHERE relpersistence = 'u' AND relkind IN ('r', 'm', 'p') ORDER BY 1"
-            )
             invalid = await inside.rows(
                 "SELECT c.oid::regclass::text AS name FROM pg_index JOIN pg_class c ON c.oid = indexrelid"
                 " WHERE indisunique AND NOT indisvalid AND relkind = 'i'"
@@ -186,5 +182,4 @@ async def _database(dsn: str, name: str) -> DatabaseFacts:
             application = await application_in(inside, name)
     except ThreefoldError as error:
         return DatabaseFacts(name, unseen=error.message)
-    unlogged, invalid_indexes = (tuple(row["name"] for row in rows) for rows in (tables, invalid))
-    return DatabaseFacts(name, unlogged, application=application, invalid_indexes=invalid_indexes)
+    return DatabaseFacts(name, application=application, invalid_indexes=tuple(row["name"] for row in invalid))

@@ -367,7 +367,7 @@ def _pending(facts: Facts) -> Iterator[Finding]:
 
 
 def _contents(facts: Facts) -> Iterator[Finding]:
-    """Report what matters for a recovery in the databases' contents, such as unlogged tables and invalid indexes.
+    """Report what matters for a recovery in the databases' contents, such as invalid indexes.
 
     It also names unreadable databases, tablespaces, WAL archiving and the total size.
     """
@@ -376,12 +376,6 @@ def _contents(facts: Facts) -> Iterator[Finding]:
             cause = f"database {database.name} could not be checked: {database.unseen}"
             remedy = f"GRANT CONNECT ON DATABASE {identifier(database.name)} TO {identifier(facts.role)};"
             yield Finding(f"database-unchecked/{database.name}", Severity.WARNING, cause, remedy, subject="databases")
-        if database.unlogged:
-            cause = f"unlogged tables of {database.name} are empty after a recovery: {_first_names(database.unlogged)}"
-            remedy = "\n".join(f"ALTER TABLE {table} SET LOGGED;" for table in database.unlogged)
-            yield Finding(
-                f"unlogged-tables/{database.name}", Severity.WARNING, cause, remedy, subject="unlogged tables"
-            )
         if indexes := database.invalid_indexes:
             cause = f"unique indexes of {database.name} are invalid, and may accept duplicates: {_first_names(indexes)}"
             remedy = "\n".join(f"REINDEX INDEX {index};" for index in indexes)

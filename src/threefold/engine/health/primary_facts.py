@@ -79,7 +79,6 @@ class DatabaseFacts:
     """What `threefold check` has found inside one database of the primary."""
 
     name: str
-    unlogged: tuple[str, ...] = ()
     unseen: str = ""  # why it could not be checked
     application: Application | None = None
     invalid_indexes: tuple[str, ...] = ()  # unique ones, which are not being built

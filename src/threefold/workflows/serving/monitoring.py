@@ -83,7 +83,9 @@ class Monitors:
         _configure(monitor, settings)
         async with AsyncExitStack() as stack:
             parts = await stack.enter_async_context(opening)
-            monitor.checks = _checks(monitor, parts, file)
+            monitor.checks = (
+                _checks(monitor, parts, file) if file else CheckRunner((), lambda: settings.system.accept, parts.clock)
+            )
             access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
             await stack.enter_async_context(
                 monitor.using(access, lambda site: primary_of(settings, _dsn(settings, site)))
@@ -124,10 +126,8 @@ def _dsn(settings: Settings, site: str) -> str | None:
     return next((each.dsn for each in settings.sites() if each.name == site), None)
 
 
-def _checks(monitor: SystemMonitor, parts: Components, file: Path | None) -> CheckRunner:
+def _checks(monitor: SystemMonitor, parts: Components, file: Path) -> CheckRunner:
     settings = parts.settings
-    if file is None:
-        return CheckRunner((), lambda: settings.system.accept, parts.clock)
 
     def primary() -> PrimaryAddress:
         return monitor.feed.primary or primary_of(settings)
