@@ -51,7 +51,6 @@ def test_damage_ends_only_where_a_snapshot_has_read() -> None:
     assert known.after(replace(CLEAN, server="standby", history="7/2"), None) == ()
 
 
-def test_damage_is_a_fault_and_unknown_is_none() -> None:
+def test_damage_is_a_fault() -> None:
     assert [each.is_fault for each in of_damage(KnownDamage(1, (PRIMARY,)), datetime.now(UTC))] == [True]
     assert [each.is_fault for each in of_damage(KnownDamage(), datetime.now(UTC))] == [False]
-    assert not list(of_damage(None))

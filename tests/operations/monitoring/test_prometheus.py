@@ -49,6 +49,7 @@ async def test_each_alert_fires_and_resolves_and_each_panel_has_data() -> None:
                 await scenario.first_start(managed)
                 await scenario.overdue_tasks()
                 await scenario.forgotten_upgrade()
+                await scenario.unlogged_table()
                 await scenario.endpoints()
                 await scenario.dashboard()
                 await asyncio.gather(scenario.full_disk(), scenario.slow_stores(), scenario.dead_source(managed))
@@ -220,6 +221,12 @@ password = "env:PRIMARY_PASSWORD"
         await until(slow_commit_fires, "alert about slow commits", WAIT_S)
         await self.server.fires("CommitsSlow")
         await self.server.resolves("CommitsSlow")
+
+    async def unlogged_table(self) -> None:
+        await self.here.primary.sql("CREATE UNLOGGED TABLE cache ()")
+        await self.server.fires("Finding")
+        await self.here.primary.sql("DROP TABLE cache")
+        await self.server.resolves("Finding")
 
     async def commits_without_the_stores(self) -> None:
         await self.here.primary.sql("ALTER DATABASE postgres SET synchronous_commit = off")

@@ -7,6 +7,7 @@ import re
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,11 +16,11 @@ from tests.support.processes import Process
 from tests.support.token_server import USER, oauth_smtp, token_server
 from threefold.assembly.bootstrap.alerts import channels_of
 from threefold.assembly.settings.sections import load
-from threefold.cli.check import run as check
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.kernel.errors import BadInput
 from threefold.operations.monitoring.channels import MassChangeSender, deliver
 from threefold.operations.monitoring.messages import trial_message
+from threefold.workflows.checks.receivers import check_connections, check_delivery
 
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data")
 NOW = datetime(2026, 1, 2, tzinfo=UTC)
@@ -136,12 +137,28 @@ async def test_a_test_message_fails_for_an_error_in_the_answer(tmp_path, answer:
         assert await _post(tmp_path, hook.url) == (reason and f"HTTP status 200, but the answer has {reason}")
 
 
-def test_check_warns_of_a_receiver_whose_secret_is_missing(tmp_path, monkeypatch) -> None:
+async def test_check_warns_of_a_receiver_whose_secret_is_missing(tmp_path, monkeypatch) -> None:
     found = load(_settings(tmp_path, 'webhook = "env:ALERT_URL"'))
-    (finding,) = check._alerts(found)
+    (finding,) = await check_delivery(Mock(settings=found, delivery_failures=dict))
     assert "ALERT_URL" in finding.text
     monkeypatch.setenv("ALERT_URL", "https://chat.example/hook")
-    assert check._alerts(found) == []
+    assert await check_delivery(Mock(settings=found, delivery_failures=dict)) == []
+
+
+async def test_receivers_are_tried_without_a_message(tmp_path, monkeypatch) -> None:
+    async def failing() -> list[str]:
+        found = await check_connections(Mock(settings=settings, delivery_failures=dict))
+        return [each.id.removeprefix("alerts-unreachable/") for each in found]
+
+    monkeypatch.setenv("SMTP_PASSWORD", PASSWORD)
+    with mail_server(tmp_path) as mailbox:
+        with webhook() as hook:
+            alerts = f'webhook = "{hook.url}"\nemail = ["ops@example.test", "{UNKNOWN_ADDRESS}"]\n{mailbox.settings}'
+            settings = load(_settings(tmp_path, alerts))
+            assert await failing() == [UNKNOWN_ADDRESS]
+        monkeypatch.setenv("SMTP_PASSWORD", "an expired one")
+        assert await failing() == ["ops@example.test", UNKNOWN_ADDRESS, "webhook"]
+    assert (mailbox.mails, hook.accepted, hook.heartbeats) == ([], [], 0)
 
 
 async def test_the_command_reports_each_receiver(tmp_path) -> None:

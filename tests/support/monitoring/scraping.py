@@ -126,7 +126,10 @@ def prometheus(home: Path) -> Iterator[Prometheus]:
     """Runs with the how-to's configuration and the shipped rules, in which only times and sizes are reduced."""
     rules = re.sub(r"for: \w+", "for: 1s", printed("alerts", "rules"))
     (home / "threefold.yml").write_text(
-        rules.replace("[5m]", "[5s]").replace("64 * 2^20", "2^20").replace("2^30", "2^24")
+        rules.replace("[5m]", "[5s]")
+        .replace("offset 2m", "offset 2s")
+        .replace("64 * 2^20", "2^20")
+        .replace("2^30", "2^24")
     )
     (home / "targets").mkdir()
     documented = HOW_TO.read_text().split("```yaml\n")[1].split("```")[0]

@@ -108,7 +108,7 @@ class System(Section):
     )
     accept: tuple[str, ...] = Field(
         default=(),
-        description="The gaps in the protection of the files that are accepted, as `threefold status` names them, "
+        description="The accepted findings, and gaps in the protection of files, as `threefold status` names them, "
         "such as link:uploads/archive. `*` stands for any text.",
     )
 

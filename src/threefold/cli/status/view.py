@@ -18,6 +18,7 @@ from threefold.cli.status.sites import sites_lines
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, LeaderSeen, StoreSeen
 from threefold.engine.undo.alerts.beacon import Alert
+from threefold.kernel.finding import Severity
 from threefold.kernel.words import duration, size
 from threefold.operations.recovery_time.outlook import Outlook
 from threefold.operations.recovery_time.words import about
@@ -43,6 +44,7 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
     lines: list[RenderableType] = [_headline(name, status), *_reasons(assessment, status.at)]
     if status.standing.reasons:  # the leader and the files in the stores are those of another server
         return lines
+    lines += _acceptance_lines(status)
     if fork := status.standing.open_fork:
         lines += _markup([Line(Tone.WARNING, lead=open_fork_text(fork), hint=status.standing.fork_hint)])
     if stopped_folder is not None:
@@ -106,6 +108,12 @@ def _reasons(assessment: Assessment, now: datetime) -> list[str]:
             lines.append(f"  [bold]hint:[/] {indented(reason.remedy)}")
     lines += [f"  [bold]way out:[/] {escape(each)}" for each in assessment.way_out.splitlines()]
     return list(dict.fromkeys(lines))
+
+
+def _acceptance_lines(status: ProtectionStatus) -> list[str]:
+    """Name the ids of the warnings that can be accepted, unless their hints say how."""
+    ids = [each.id for each in status.acceptable if each.severity is Severity.WARNING and "`accept`" not in each.remedy]
+    return [escape(f"  to accept a warning, add its id to `accept` in [system]: {', '.join(ids)}")] if ids else []
 
 
 def indented(hint: str) -> str:

@@ -128,6 +128,7 @@ class Health:
     commits: Assessment
     accepted: tuple[Finding, ...] = ()
     notes: tuple[Finding, ...] = ()
+    acceptable: tuple[Finding, ...] = ()  # the reasons from checks and sites
 
 
 def judge(core: Core, around: Surroundings) -> Health:
@@ -151,6 +152,7 @@ def judge(core: Core, around: Surroundings) -> Health:
         database=_concluded(_with(_followed_by(database, critical), added), core, around),
         commits=_concluded(_with(commits, several), core, around),
         accepted=accepted,
+        acceptable=tuple(faults),
         notes=tuple(each for each in findings if each.severity is Severity.NOTE),
     )
 

@@ -258,6 +258,23 @@ groups:
           summary: '{{ $labels.system }}: files {{ $labels.set }}: {{ $labels.kind }}'
           description: 'For the files and the remedy, run: threefold status'
 
+      # The findings without a rule of their own. It is held until a leader has had the time for its checks.
+      - alert: ThreefoldFinding
+        expr: |
+          max by (system, id) (
+            threefold_finding{
+              id!~"(commit-wait|leader|primary|spool|stores?|store-replacement|loss|loss-unknown|writable-servers)(/.*)?",
+              id!~"(snapshot|snapshot-pending|scrub|drill|drill-failed|upgrade|alerts|standby|source|source-lag|files|files-agent)(/.*)?"
+            } and on (system, instance) threefold_leader == 1
+          )
+          or max by (system, id) (threefold:held{alert="Finding"})
+            unless on (system) (min_over_time(threefold_leader[5m]) == 1 and threefold_leader offset 2m and threefold_leader)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.system }}: {{ $labels.id }}'
+          description: 'For the cause and the remedy, run: threefold status'
+
       - alert: ThreefoldStorageLow
         expr: |
           min by (instance) ((threefold_storage_free_bytes - threefold_storage_min_free_bytes) / threefold_storage_size_bytes) < 0.1

@@ -85,6 +85,7 @@ class ProtectionStatus:
     standing: StandingSeen = field(default_factory=StandingSeen)
     accepted: tuple[Finding, ...] = ()
     notes: tuple[Finding, ...] = ()
+    acceptable: tuple[Finding, ...] = ()  # see `Health`
 
     @property
     def leaves_out_files(self) -> bool:

@@ -53,6 +53,7 @@ def concluded(
         assessment=health.whole,
         database=health.database,
         accepted=health.accepted,
+        acceptable=health.acceptable,
         notes=health.notes,
         left_out=left_out,
         applications=lacking_files(seen.applications, coverage.sets) if recognises else (),

@@ -1,0 +1,84 @@
+"""Single checks, and the reference of their list."""
+
+import os
+import re
+from datetime import UTC, datetime, timedelta
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from tests.support import ROOT
+from tests.support.storage.memory import MemoryStore
+from threefold.assembly.settings.sections import load_tables
+from threefold.engine.health.checks import Check, InStatus, reported
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.finding import Finding, Severity
+from threefold.operations.monitoring.job_checks import JobChecks
+from threefold.operations.monitoring.stored_facts import NEVER, Snapshots
+from threefold.operations.status.recent import RecentAnswers
+from threefold.storage.stores.store import CreateResult, Unknown
+from threefold.workflows.checks import conditional_create, disks, unlogged
+from threefold.workflows.checks.catalogue import checks_of
+from threefold.workflows.status.checks import read_findings
+
+
+def test_the_reference_has_each_check_with_its_findings(tmp_path) -> None:
+    stores = [{"name": f"S{n}", "url": f"s3://bucket{n}"} for n in (1, 2, 3)]
+    tables = {"system": {"name": "crm", "dsn": ""}, "keys": {"master": "file:none"}, "store": stores}
+    checks = checks_of(Mock(settings=load_tables(tmp_path / "threefold.toml", tables)))
+    page = (ROOT / "docs/reference/checks.md").read_text().split("## The list")[1]
+    rows = dict(re.findall(r"(?m)^\| `([\w-]+)` \|(.*?)\|", page))
+    assert sorted(rows) == sorted(each.name for each in checks)
+    assert [kind for each in checks for kind in each.kinds if f"`{kind}" not in rows[each.name]] == []
+
+
+async def test_a_store_that_overwrites_is_critical_and_a_silent_one_unknown() -> None:
+    stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
+    stores["S2"].create = AsyncMock(return_value=CreateResult.CREATED)
+    stores["S3"].create = AsyncMock(return_value=Unknown("timeout"))
+    found = await conditional_create.check_stores(stores)
+    assert [each.severity for each in found] == [Severity.OK, Severity.CRITICAL, Severity.UNKNOWN]
+
+
+@pytest.mark.parametrize(
+    ("size_mb", "free_mb", "inodes", "free_inodes", "is_short"),
+    [
+        (1_000_000, 20_000, 10**6, 10**5, False),
+        (1_000_000, 900, 10**6, 10**5, True),
+        (500, 400, 0, 0, False),
+        (500, 40, 0, 0, True),
+        (500, 400, 10**6, 5, True),
+        (0, 0, 0, 0, False),
+    ],
+)
+def test_a_disk_is_short_of_bytes_or_inodes(size_mb, free_mb, inodes, free_inodes, is_short) -> None:
+    disk = os.statvfs_result((2**20, 2**20, size_mb, free_mb, free_mb, inodes, free_inodes, free_inodes, 0, 255))
+    assert bool(disks.shortage(disk, 2**30)) == is_short
+
+
+def test_many_unlogged_tables_share_a_finding_unless_they_are_accepted() -> None:
+    tables = [f"public.stage_{number}" for number in range(500)] + ["public.orders"]
+    assert [each.id for each in unlogged.of_tables("shop", tables, [])] == ["unlogged-tables/shop"]
+    first, *accepted = unlogged.of_tables("shop", tables, ["unlogged-tables/shop/public.stage_*"])
+    assert (first.id, len(accepted)) == ("unlogged-tables/shop/public.orders", 3)
+
+
+@pytest.mark.parametrize(("days", "faults"), [(1, []), (3, ["snapshot"]), (41, ["snapshot", "scrub"])])
+async def test_jobs_become_overdue_also_if_they_have_never_run(days: int, faults: list[str]) -> None:
+    snapshots = Snapshots(None, ((datetime.now(UTC) - timedelta(days=days)).timestamp(),))
+    records = Mock(snapshots=AsyncMock(return_value=snapshots), scrub_time=AsyncMock(return_value=NEVER))
+    checks = JobChecks(records, {"snapshot": 2 * 86400, "scrub": 40 * 86400}, None, SystemClock()).all()
+    results = {each.name: await each.run() for each in checks if each.name in {"snapshot", "scrub"}}
+    assert [each.id for each in reported(results)] == faults
+
+
+@pytest.mark.parametrize(
+    ("mode", "error", "stays"),
+    [(InStatus.NEVER, None, True), (InStatus.TO_CONFIRM, None, False), (InStatus.ALWAYS, Unavailable("away"), True)],
+)
+async def test_the_status_keeps_a_finding_of_the_leader_unless_it_knows_better(mode, error, stays) -> None:
+    fault = Finding("room", Severity.WARNING, "full")
+    check = Check("room", "", AsyncMock(return_value=[], side_effect=error), ("room",), in_status=mode)
+    found = await read_findings([check], Mock(checks={"room": (fault,)}), RecentAnswers(SystemClock()), 60)
+    assert found == (fault,) * stays
