@@ -40,6 +40,12 @@ def has_sign(folder: Path, files: PresetFiles) -> bool:
     return bool(files.sign and _matches(folder, files.sign))
 
 
+def filestore_in(folder: Path) -> Path | None:
+    """Return the filestore if the folder is Odoo's data_dir, and has nothing else but add-ons and sessions."""
+    names = {each.name for each in _matches(folder, "*")} - {"addons", "sessions", "lost+found"}
+    return folder / "filestore" if names == {"filestore"} else None
+
+
 def path_within(path: Path, root: Path) -> Path | None:
     """Return a path relative to ``root``, by its name or by the targets of its links, or None if it is outside."""
     real, real_root = Path(os.path.realpath(path)), Path(os.path.realpath(root))

@@ -47,7 +47,7 @@ async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -
     deadline = now() + within_s
     async with read_only_session(dsn, timeout_s=timeout_s) as sql:
         rows = await sql.rows(
-            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY datname <> %s, datname",
+            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY datname <> %s, oid",
             database_name(dsn),
         )
     found, unseen = [], []

@@ -20,7 +20,7 @@ from typing import Final
 from threefold.assembly.settings.files import FileSet
 from threefold.engine.files.references import Reference
 from threefold.engine.health.acceptance import quoted
-from threefold.engine.health.application_folders import folders_in_use, has_sign, path_within, places_of
+from threefold.engine.health.application_folders import filestore_in, folders_in_use, has_sign, path_within, places_of
 from threefold.engine.health.applications import Application, PresetFiles
 from threefold.engine.health.database_pattern import EVERY_DATABASE, excluded_in_each, prefix_of
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
@@ -176,8 +176,10 @@ class FileChoice:
         elif shared := self._shared_with(part):
             shared.elsewhere = dict(Counter(shared.elsewhere) + Counter(part.elsewhere))
             self.parts.remove(part)
-        elif part.path is None and (may_guess or (part.preset.per_database and part.sample)):
-            self._propose(part, part.application, part.preset)
+        else:
+            can_be_proved = part.preset.per_database and part.sample
+            if part.path is None and (may_guess or can_be_proved):
+                self._propose(part, part.application, part.preset)
             self._widen(part)
 
     def _shared_with(self, part: Part) -> Part | None:
@@ -195,16 +197,18 @@ class FileChoice:
         """
         if not (part.path and part.preset and part.preset.per_database):
             return
-        is_taken = any(each.every_database for each in self.parts)
-        if (part.path / part.database).is_dir():
-            part.every_database |= not is_taken
-            part.path = part.path if part.every_database else part.path / part.database
-        elif not is_taken and part.path.parts[-2:] == (part.preset.name, part.database):
-            with suppress(BadInput):  # `threefold status` then says what the set lacks
-                part.path = self._checked(str(part.path.parent))
-                part.every_database = True
-        if part.every_database and part.sample and not is_taken:
-            part.sample = [each.below(prefix_of(EVERY_DATABASE, part.database)) for each in part.sample]
+        folder = filestore_in(part.path) or part.path
+        if (folder / part.database).is_dir():
+            part.path = folder / part.database
+        elif folder.parts[-2:] != (part.preset.name, part.database):
+            return
+        if any(each.every_database for each in self.parts):
+            return
+        with suppress(BadInput):  # `threefold status` then says what the set lacks
+            part.path = self._checked(str(part.path.parent))
+            part.every_database = True
+            if part.sample:
+                part.sample = [each.below(prefix_of(EVERY_DATABASE, part.database)) for each in part.sample]
 
     def _add_folders_in_use(self, part: Part, application: Application, preset: PresetFiles) -> None:
         """Give a part to each folder of this kind that the application uses, such as its folders of add-ons."""
@@ -234,7 +238,6 @@ class FileChoice:
         elif part.path is not None:
             raise BadInput(f"--files has the name {name} twice", hint="give each path its own name")
         part.path = path
-        self._widen(part)
 
     def _part_for(self, path: Path) -> Part | None:
         """The part whose usual place it is. Otherwise a folder holds attachments, and a single file holds keys."""
@@ -244,9 +247,15 @@ class FileChoice:
         usual = [part for part, preset in free if str(path) in preset.paths]
         usual += [part for part, preset in free if preset.per_database and _is_for_database(path, part.database)]
         alike = [part for part, preset in free if preset.keys != path.is_dir() and not (preset.keys and preset.sign)]
-        alike = [part for part in alike if not self._shared_with(part)]
         matching = [part for part in alike if Lookup(path, self.own).count_present(part.sample or [])]
-        return next(iter(usual + matching + alike), None)
+        unplaced = [part for part in alike if not self._has_known_folder(part)]
+        return next(iter(usual + matching + unplaced), None)
+
+    def _has_known_folder(self, part: Part) -> bool:
+        """Decide whether the paths that are chosen so far lead to the folder of this part's database."""
+        if not (part.application and part.preset and part.preset.per_database):
+            return False
+        return any(map(os.path.isdir, places_of(part.application, part.preset, self._paths)))
 
     def _checked(self, text: str) -> Path:
         if "://" in text:
@@ -375,7 +384,7 @@ class FileChoice:
 
 def _is_for_database(path: Path, database: str) -> bool:
     """Decide whether a path is a folder with the database's name, or has one."""
-    return (path if path.name == database else path / database).is_dir()
+    return (path if path.name == database else (filestore_in(path) or path) / database).is_dir()
 
 
 def _split(text: str) -> tuple[str, str]:
