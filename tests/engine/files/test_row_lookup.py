@@ -11,6 +11,7 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.storage.files import keeping, memory_set, write_files
 from threefold.assembly.bootstrap.files_rows import coverage_of, references_by_database, row_source
 from threefold.assembly.settings.files import FileSet
+from threefold.assembly.settings.sections import Settings
 from threefold.engine.files import row_queries
 from threefold.engine.files.agent import Agent
 from threefold.engine.files.folder import Folder
@@ -126,11 +127,13 @@ def test_accepted_losses_do_not_hide_a_new_one(missing, key, is_problem):
     assert (bool(found.problems), bool(found.accepted)) == (is_problem, not is_problem)
 
 
-def test_only_a_set_with_a_query_is_looked_up():
+async def test_only_a_set_with_a_query_is_looked_up():
     sets = [FileSet(name=name, path="/x", database="crm", references=name) for name in "ab"]
     sets.append(FileSet(name="c", path="s3://bucket", database="crm"))
     expected = [RowSource("crm", "a", "/x"), RowSource("crm", "b", "/x"), None]
-    assert ([row_source(each) for each in sets], references_by_database(sets)) == (expected, {"crm": ["a", "b"]})
+    settings = Settings.model_construct(files=sets)
+    assert [row_source(each, settings) for each in sets] == expected
+    assert await references_by_database(settings, "") == {"crm": ["a", "b"]}
 
 
 def protected_set(root, accept=()):

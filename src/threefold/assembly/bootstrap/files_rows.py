@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from threefold.assembly.settings.files import FileSet
@@ -10,6 +11,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.row_findings import RowSource
 from threefold.engine.health.database_pattern import includes, is_pattern
 from threefold.engine.health.left_out import DATABASE, Coverage
+from threefold.kernel.errors import ThreefoldError
 
 
 def row_source(own: FileSet, settings: Settings) -> RowSource | None:
@@ -39,10 +41,16 @@ def other_databases(own: FileSet, settings: Settings) -> tuple[str, ...]:
     return tuple(found)
 
 
-def references_by_database(sets: Sequence[FileSet]) -> dict[str, list[str]]:
-    """List the queries of each database that a set names without a pattern."""
-    names = dict.fromkeys(each.database for each in sets if each.database and not is_pattern(each.database))
-    return {name: [each.references for each in sets if each.database == name and each.references] for name in names}
+async def references_by_database(settings: Settings, dsn: str) -> dict[str, list[str]]:
+    """List the queries of each database that a set names. The primary at ``dsn`` says which ones a pattern names."""
+    from threefold.engine.files.row_databases import databases_of  # noqa: PLC0415 - `status` does not need it
+
+    found: dict[str, list[str]] = {}
+    for rows in filter(None, (row_source(each, settings) for each in settings.files)):
+        with suppress(ThreefoldError):  # `status` says what is not looked up
+            for database in await databases_of(dsn, rows):
+                found.setdefault(database, []).append(rows.references)
+    return found
 
 
 def coverage_of(sets: Sequence[FileSet], accept: Sequence[str]) -> Coverage:

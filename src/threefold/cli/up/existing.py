@@ -278,7 +278,7 @@ class ExistingPrimarySteps:
 
     async def _allow_lookups(self, administrator: Administrator) -> None:
         """Let the role read which files the rows refer to. The protection does not depend on that."""
-        queries = references_by_database(self._home.settings.files)
+        queries = await references_by_database(self._home.settings, self.primary.dsn)
         with suppress(ThreefoldError):  # `status` says what is not checked
             found = await recognise(self.primary.dsn)
             names = [*(each.database for each in found.applications if each.has_providers), *found.unseen]
