@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import os
 import shlex
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -34,8 +35,8 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.sections import Settings, Store, load
-from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.errors import BadInput
+from threefold.kernel.spare_files import SpareFiles
 
 SUPERUSER = "postgres"
 REPLICATION_USER = "threefold"
@@ -206,7 +207,13 @@ class Home:
         return variables
 
     def note_process(self, name: str, pid: int) -> None:
-        """Write the process id to run/, for users, scripts and `threefold down`."""
+        """Write the process id to run/, for users, scripts and `threefold down`. A failure stops no process."""
         file = self.pid_file(name)
-        file.parent.mkdir(exist_ok=True)
-        replace_file(file, f"{pid}\n", mode=None, durable=False)
+        with suppress(OSError):
+            file.parent.mkdir(exist_ok=True)
+            SpareFiles(self.folder).replace(file, f"{pid}\n", durable=False)
+
+    def forget_process(self, name: str) -> None:
+        """Remove the file of `note_process`."""
+        with suppress(OSError):
+            SpareFiles(self.folder).remove(self.pid_file(name))

@@ -20,6 +20,7 @@ import psutil
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.spare_files import SpareFiles
 from threefold.postgres.server.pid_file import read_pid_file
 from threefold.supervisor.up_lock import is_free, read_holder
 
@@ -73,7 +74,7 @@ def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] 
     stopped = _stop_in_order(servers(folder, standby), note)
     for file in (folder / "run").glob("*.pid"):
         if _process(file) is None:  # includes a storage server that ended earlier and was waiting for its restart
-            file.unlink(missing_ok=True)
+            SpareFiles(folder).remove(file)
     return stopped
 
 

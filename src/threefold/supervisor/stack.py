@@ -397,7 +397,7 @@ class Stack:
             await child.stop(number=signal.SIGINT)  # like Ctrl-C, so that the command cleans up
             raise
         finally:
-            self.home.pid_file(name).unlink(missing_ok=True)
+            self.home.forget_process(name)
         return output.result(child.last_line, despite_error=despite_error)
 
     async def _status(self) -> dict[str, Any]:
@@ -453,7 +453,7 @@ class Stack:
         await cancel_and_wait(*self._supervision)
         self._watchdog.close()
         for name in self._noted:
-            self.home.pid_file(name).unlink(missing_ok=True)
+            self.home.forget_process(name)
 
     async def _start(self, name: str, arguments: list[str], environment: Mapping[str, str] | None = None) -> Child:
         timeout_s = timeout_of(arguments)

@@ -19,6 +19,7 @@ from typing import Final
 from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.file_lock import try_lock
+from threefold.kernel.spare_files import overwrite
 
 LOCK: Final = "up.lock"
 AS_SERVICE: Final = "THREEFOLD_UP_IS_SERVICE"  # set in the unit that runs `up`
@@ -51,13 +52,18 @@ def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[None]:
                 f"`threefold up` is already running for {folder}" + (f", as process {pid}" if pid else ""),
                 hint=f"to stop it: threefold down {shlex.quote(str(folder))}",
             )
-        os.ftruncate(lock, 0)
-        os.write(lock, json.dumps({"pid": os.getpid(), "standby": str(standby) if standby else None}).encode())
+        _write(lock, json.dumps({"pid": os.getpid(), "standby": str(standby) if standby else None}).encode())
         with _watched(folder, lock):
             yield
-        os.ftruncate(lock, 0)
+        _write(lock, b"\n")  # keeps the block for a start on a full disk
     finally:
         os.close(lock)
+
+
+def _write(lock: int, content: bytes) -> None:
+    """Write the lock file. A full disk is no reason to stop: the lock works without its content."""
+    with suppress(OSError):
+        overwrite(lock, content)
 
 
 @contextmanager

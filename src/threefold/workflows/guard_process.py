@@ -8,7 +8,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
@@ -18,6 +18,7 @@ from threefold.engine.guard.plan import DETACHED
 from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.spare_files import NO_ROOM
 from threefold.kernel.threads import in_own_thread
 
 _MAX_LOG_BYTES: Final = 2**20
@@ -41,11 +42,7 @@ def start_guard(settings: Settings, config: Path) -> int:
     environment = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED} | {DETACHED: "1"}
     try:
         files.create()
-        with suppress(FileNotFoundError):
-            if files.log.stat().st_size > _MAX_LOG_BYTES:
-                files.log.replace(files.log.with_name(f"{files.log.name}.1"))
-        with files.log.open("ab") as log:
-            hand_over(files.log)
+        with _open_log(files.log) as log:
             command = python_command("threefold", "guard", "--config", str(config.absolute()))
             child = start_child(
                 command,
@@ -63,6 +60,21 @@ def start_guard(settings: Settings, config: Path) -> int:
         ) from None
     in_own_thread(child.wait)  # a caller that stays must not keep a zombie
     return child.pid
+
+
+def _open_log(log: Path) -> BinaryIO:
+    """Open the guard's log, and begin a new one if it is large. Without room for one, the output is discarded."""
+    try:
+        with suppress(FileNotFoundError):
+            if log.stat().st_size > _MAX_LOG_BYTES:
+                log.replace(log.with_name(f"{log.name}.1"))
+        file = log.open("ab")
+    except OSError as error:
+        if error.errno not in NO_ROOM:
+            raise
+        return Path(os.devnull).open("ab")
+    hand_over(log)
+    return file
 
 
 def guard_pid(settings: Settings) -> int | None:

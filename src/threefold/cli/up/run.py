@@ -12,6 +12,7 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.cli.shared.common import execute
+from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.cli.up.options import UpOptions
 from threefold.kernel.child_process import start_child
 from threefold.kernel.errors import BadInput, Refused
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 
 def up(given: UpOptions) -> None:
+    drop_output_without_room()
     home = Home.at(given.folder, new_store=given.new_store)
     _check_options(given, home)
     for warning in credential_warnings(home.settings):

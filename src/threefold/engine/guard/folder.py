@@ -6,6 +6,7 @@
     {system}.periods     the periods whose end the stores do not have yet
     {system}.going-on    work goes on until the protection is back; "asked" in it: by `threefold guard --now`
     {system}.log         the log of a guard that was started in the background
+    .spare/              room for these files on a full disk (kernel/spare_files.py)
 
 Without the folder, a guard acts only after it has read the stores once.
 """
@@ -24,7 +25,7 @@ from typing import Any, Final, Literal
 from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.production.standing import Role
 from threefold.engine.production.succession import succession_from
-from threefold.kernel.atomic_file import owner_of, replace_file
+from threefold.kernel.spare_files import SpareFiles
 
 # A running guard renews the decision to go on. One that is older than this was made about another outage.
 _GOING_ON_EXPIRY_S: Final = 900.0
@@ -58,6 +59,7 @@ class GuardFolder:
         """
         self._dsn = dsn
         self.path = folder
+        self._spares = SpareFiles(folder)
         self.lock, self.log = folder / f"{system}.lock", folder / f"{system}.log"
         self._knowledge, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"
         self._going_on = folder / f"{system}.going-on"
@@ -102,7 +104,7 @@ class GuardFolder:
     def keep_role(self, role: Role | None, site: str, switch: int, new_id: str) -> None:
         """Save the role of a primary that is a copy or replaced, with a random id. None deletes the saved role."""
         if role is None:
-            self.role_file.unlink(missing_ok=True)
+            self._spares.remove(self.role_file)
         elif role is not self.role():
             self._write(self.role_file, {"role": role, "site": site, "switch": switch, "dsn": self._dsn, "id": new_id})
 
@@ -136,7 +138,7 @@ class GuardFolder:
         if why:
             self._write(self._going_on, why)
         else:
-            self._going_on.unlink(missing_ok=True)
+            self._spares.remove(self._going_on)
 
     def show_life(self, *, going_on: bool) -> None:
         """Touch the lock file, to show other processes that the guard works.
@@ -150,10 +152,7 @@ class GuardFolder:
     def _write(self, path: Path, record: object) -> None:
         """Replace a state file atomically with ``record`` as JSON. Root gives the file to the folder's owner."""
         self.create()
-        # The guard, a DRaaS server and a command of root may write the same file at the same time.
-        draft_name = f"{path.name}.{os.getpid()}"
-        owner = owner_of(self.path) if os.geteuid() == 0 else None
-        replace_file(path, json.dumps(record), mode=None, owner=owner, requires_owner=False, draft_name=draft_name)
+        self._spares.replace(path, json.dumps(record))
 
 
 def knowledge_from(record: dict[str, Any]) -> Knowledge:

@@ -12,6 +12,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.file_lock import try_lock
 from threefold.kernel.machine_id import this_machine
+from threefold.kernel.spare_files import SpareFiles, overwrite
 
 _POLL_S: Final = 0.05
 _KILL_AFTER_S: Final = 3.0
@@ -42,9 +43,9 @@ async def take_lock(folder: GuardFolder, clock: Clock) -> int:
             )
         _signal(folder, clock.monotonic() - began)
         await clock.sleep(_POLL_S)
-    with suppress(OSError):  # a full disk
-        os.ftruncate(lock, 0)
-        os.write(lock, f"{os.getpid()} {this_machine()}".encode())
+    with suppress(OSError):  # a new file on a full disk
+        overwrite(lock, f"{os.getpid()} {this_machine()}".encode())
+    SpareFiles(folder.path).refill()
     return lock
 
 
