@@ -1,6 +1,7 @@
 """The regular jobs of `threefold up`, in virtual time."""
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -101,3 +102,17 @@ async def test_the_first_drill_runs_in_the_first_night(tmp_path: Path) -> None:
 async def test_the_scrub_is_monthly() -> None:
     first = JOBS["scrub"].next_after(datetime(2027, 1, 15, tzinfo=UTC), "crm")
     assert (first.month, JOBS["scrub"].next_after(first, "crm") - first) == (2, timedelta(days=28))
+
+
+async def test_a_corrected_clock_leaves_no_job_due_in_a_year(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def execute(_job: Job) -> str:
+        return "done"
+
+    right_time = CLOCK.now
+    with monkeypatch.context() as wrong:
+        wrong.setattr(SystemClock, "now", lambda _: right_time() + timedelta(days=365))
+        running = asyncio.create_task(_run(tmp_path / "schedule.json", execute, hours=0.1))
+        await CLOCK.sleep(120)
+    await running
+    due = json.loads((tmp_path / "schedule.json").read_text())
+    assert max(map(datetime.fromisoformat, due.values())) < CLOCK.now() + timedelta(days=33)

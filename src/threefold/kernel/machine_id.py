@@ -6,6 +6,7 @@ import socket
 from pathlib import Path
 
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
+_TIMES = Path("/proc/self/ns/time")
 _PIDS = Path("/proc/self/ns/pid")
 
 
@@ -19,6 +20,15 @@ def this_machine() -> str:
         return f"{socket.gethostname()} {_BOOT.read_text().strip()} {_PIDS.stat().st_ino}"
     except OSError:
         return socket.gethostname()
+
+
+def this_boot() -> str:
+    """Return a text that is equal for two processes if their monotonic clocks can be compared, or "" if unknown."""
+    try:
+        namespace = _TIMES.stat().st_ino if _TIMES.exists() else 0
+        return f"{_BOOT.read_text().strip()} {namespace}"
+    except OSError:
+        return ""
 
 
 def pid_namespace() -> int:

@@ -21,7 +21,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 
-_MAX_SLEEP_S: Final = 60.0  # the wall clock may be set, or the machine suspended
+_MAX_SLEEP_S: Final = 30.0  # the wall clock may be set, or the machine suspended
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,10 +69,10 @@ class Schedule:
         self._system = system
         self._clock = clock
         self._reports = reports
-        regular = {name: job.next_after(clock.now(), system) for name, job in JOBS.items()}
+        self.due = {name: job.next_after(clock.now(), system) for name, job in JOBS.items()}
         saved = _read(file)
-        # A saved time after the next regular one comes from a clock that was wrong.
-        self.due = {name: min(saved.get(name, time), time) for name, time in regular.items()}
+        for name in JOBS.keys() & saved.keys():
+            self.due[name] = min(saved[name], self.due[name])  # a later time comes from a clock that was wrong
         self._save()
 
     async def run(self, execute: Callable[[Job], Awaitable[str]]) -> None:
@@ -89,8 +89,7 @@ class Schedule:
     async def _repeat(self, name: str, execute: Callable[[Job], Awaitable[str]]) -> None:
         job = JOBS[name]
         while True:
-            while (left := (self.due[name] - self._clock.now()).total_seconds()) > 0:
-                await self._clock.sleep(min(left, _MAX_SLEEP_S))
+            await self._until_due(name)
             try:
                 outcome = await execute(job)
             except (ThreefoldError, OSError) as error:
@@ -100,6 +99,15 @@ class Schedule:
             else:
                 self.done(name)
                 report(self._reports.note, f"{name}: {outcome}; next run {shown(self.due[name])}")
+
+    async def _until_due(self, name: str) -> None:
+        """Wait for the job's time. After the clock was set back, that is the next regular time by the new clock."""
+        while (left_s := (self.due[name] - self._clock.now()).total_seconds()) > 0:
+            regular = JOBS[name].next_after(self._clock.now(), self._system)
+            if regular < self.due[name]:
+                self.due[name] = regular
+                self._save()
+            await self._clock.sleep(min(left_s, _MAX_SLEEP_S))
 
     def failed(self, name: str, error: ThreefoldError | OSError) -> None:
         """Report the error, and set the time of the next attempt."""

@@ -5,18 +5,28 @@ A module of its own, because most commands start faster without these imports.
 
 from __future__ import annotations
 
+from urllib.parse import urlsplit
+
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.progress import Progress
 from threefold.operations.upkeep.renew import Renewal
 from threefold.operations.upkeep.sparse import MIB, Thresholds
+from threefold.storage.stores.address import is_loopback
 from threefold.storage.vault.retention import RetentionPolicy
 
 
 def policy_of(settings: Settings) -> RetentionPolicy:
     """The retention policy that prune applies."""
     rules = settings.retention
-    return RetentionPolicy(rules.pitr, rules.daily, rules.weekly, rules.monthly, rules.grace)
+    return RetentionPolicy(
+        rules.pitr, rules.daily, rules.weekly, rules.monthly, rules.grace, trusts_clock=bool(stores_elsewhere(settings))
+    )
+
+
+def stores_elsewhere(settings: Settings) -> set[str]:
+    """Return the names of the stores whose address is not this machine's, so that they have a clock of their own."""
+    return {store.name for store in settings.store if not is_loopback(urlsplit(store.endpoint or "").hostname or "")}
 
 
 def thresholds_of(settings: Settings) -> Thresholds | None:

@@ -24,6 +24,7 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 from threefold.storage.vault.manifest import Summary
 
+_MAX_CLOCK_ERROR_S: Final = 86400.0
 NEVER: Final = -inf  # as a Unix time
 _TIMEOUT_S: Final = 5.0
 
@@ -48,6 +49,11 @@ class Snapshots:
     keys: frozenset[str] | None
     times: tuple[float, ...]
     summaries: tuple[Summary, ...] = ()
+
+    def newest(self, now: float) -> float:
+        """Return the time of the newest snapshot. One with a date in the future must not hide that none follows."""
+        plausible = [each for each in self.times if each <= now + _MAX_CLOCK_ERROR_S]
+        return max(plausible or self.times, default=NEVER)
 
 
 @dataclass(frozen=True, slots=True)

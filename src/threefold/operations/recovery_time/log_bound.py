@@ -53,12 +53,12 @@ def after_long_logs(snapshots: Sequence[Summary], allowed_bytes: int) -> list[Su
 def all_attempts(own: Sequence[Attempt], snapshots: Iterable[Summary], now: datetime) -> list[Attempt]:
     """Join this process's attempts with the snapshots that other processes took.
 
-    A snapshot's start is by the clock of its process, and its end by the primary's. One that seems to end more than a
+    A snapshot's start is by the clock of its process, and its end by the primary's. An attempt that seems to end over a
     day from now had a wrong clock, and is left out.
     """
     others = (each for each in snapshots if not any(one.began <= each.started <= one.ended for one in own))
     periods = (Attempt(each.started, max(each.started, each.stopped)) for each in others)
-    return [*own, *(each for each in periods if each.ended < now + _COUNTED)]
+    return [each for each in (*own, *periods) if each.ended < now + _COUNTED]
 
 
 def recent(attempts: Iterable[Attempt], now: datetime) -> list[Attempt]:

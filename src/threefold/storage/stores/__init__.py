@@ -14,7 +14,7 @@ and google_credentials.py explains why it refuses Google's credentials.
 
 Three wrappers have the same interface as a store: observed.py measures the requests for health.py and traffic.py,
 locking.py adds retention locks, and retrying.py repeats throttled requests during a check. new_keys.py gives an
-observed store another client when its access key has changed.
+observed store another client when its access key has changed. store_time.py asks for the stores' time.
 
 Callers share four helpers. confirm.py resolves an ambiguous create by reading the object back, and reads.py reads a
 verified copy from the fastest store. fan_out.py queries all stores with a deadline, and beacons.py uses that for the

@@ -16,8 +16,6 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
 from typing import Final
 from urllib.parse import urljoin, urlsplit
 
@@ -28,6 +26,7 @@ from threefold.storage.stores import hints
 from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of, region_of
 from threefold.storage.stores.failures import Failure
 from threefold.storage.stores.remote import Clients
+from threefold.storage.stores.store_time import date_of
 
 _TEMPORARY: Final = frozenset({302, 307})
 _PERMANENT: Final = frozenset({301, 308})
@@ -75,7 +74,7 @@ class Redirects:
         if answer.status in _TEMPORARY | _PERMANENT and "location" in answer.headers:
             return self._follow(answer, failure, url)
         if failure.code == "RequestTimeTooSkewed" and "clock says" not in failure.hint:
-            return replace(failure, hint=hints.clocks(asked_at, _date(answer)))
+            return replace(failure, hint=hints.clocks(asked_at, date_of(answer)))
         if _region(answer) and _region(answer) != region_of(self._config):
             return replace(failure, hint=hints.set_region(_region(answer)))
         return failure
@@ -101,11 +100,3 @@ class Redirects:
 def _region(answer: Response) -> str:
     """Return the bucket's region as the response's header names it, or "" without that header."""
     return answer.headers.get("x-amz-bucket-region", "")
-
-
-def _date(answer: Response) -> datetime | None:
-    """Return the store's time from the response's Date header, or None if it is missing or invalid."""
-    try:
-        return parsedate_to_datetime(answer.headers.get("date", "")).astimezone(UTC)
-    except (TypeError, ValueError):
-        return None

@@ -51,7 +51,7 @@ class Mark:
     """A mark or a delete intent: prune's record of the object keys that were not needed at the time ``at``.
 
     ``kept`` names the snapshots that the policy kept at that time. ``sentence`` is the id of the prune run if this is a
-    delete intent, and is empty for a mark.
+    delete intent, and is empty for a mark. ``boot`` identifies the writer's monotonic clock, which showed ``uptime_s``.
     """
 
     id: str
@@ -59,6 +59,8 @@ class Mark:
     keys: frozenset[str]
     kept: tuple[str, ...] = ()
     sentence: str = ""
+    boot: str = ""
+    uptime_s: float = 0.0
 
     @property
     def key(self) -> str:
@@ -97,7 +99,13 @@ class Marks:
 
 def encode(mark: Mark, keyring: Keyring, nonce: bytes) -> bytes:
     """Return the encrypted object that stores a mark or a delete intent."""
-    record = {"at": mark.at.isoformat(), "keys": sorted(mark.keys), "kept": mark.kept}
+    record = {
+        "at": mark.at.isoformat(),
+        "keys": sorted(mark.keys),
+        "kept": mark.kept,
+        "boot": mark.boot,
+        "uptime_s": mark.uptime_s,
+    }
     return _FORMAT.seal(record, mark.key, keyring, nonce)
 
 
@@ -107,7 +115,15 @@ def decode(key: str, body: bytes, keyring: Keyring) -> Mark:
 
     def read(record: Mapping[str, Any]) -> Mark:
         """Build the mark from its stored JSON, with the ids from its object key."""
-        return Mark(name, datetime.fromisoformat(record["at"]), frozenset(record["keys"]), tuple(record["kept"]), run)
+        return Mark(
+            name,
+            datetime.fromisoformat(record["at"]),
+            frozenset(record["keys"]),
+            tuple(record["kept"]),
+            run,
+            record.get("boot", ""),
+            record.get("uptime_s", 0.0),
+        )
 
     return _FORMAT.open(body, key, keyring, read)
 

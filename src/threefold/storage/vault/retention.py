@@ -12,6 +12,10 @@ The newest snapshot is the one with the highest stop LSN in the newest part of t
 ``stopped``, which is a time of the primary's clock, like the target of a recovery. The window ends at the newest
 snapshot or now, whichever is *earlier*. So no snapshot expires because a clock is ahead, or because no new snapshots
 are taken.
+
+The rules are applied to the recorded dates and to corrected ones (dating.py), and a snapshot stays if either keeps it.
+If no other machine confirms this one's clock, a long pause between snapshots does not count for the window, and
+snapshots that are dated in the future stay: it may be the present date that is wrong.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from threefold.storage.vault.dating import begin_despite_jumps, is_in_future, redated
 from threefold.storage.vault.manifest import Summary
 
 _MIN_KEPT: Final = 2  # snapshots
@@ -30,7 +35,8 @@ _MIN_KEPT: Final = 2  # snapshots
 class RetentionPolicy:
     """The rules for how long snapshots are kept: the [retention] section of the settings.
 
-    ``pitr`` is the length of the window for point-in-time recovery.
+    ``pitr`` is the length of the window for point-in-time recovery. ``trusts_clock`` says that a store on another
+    machine confirms the time.
     """
 
     pitr: timedelta
@@ -38,11 +44,14 @@ class RetentionPolicy:
     weekly: int = 0
     monthly: int = 0
     grace: timedelta = timedelta(hours=24)
+    trusts_clock: bool = True
 
 
 def window_begin(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> datetime:
     """Return the time at which the window for point-in-time recovery starts. ``usable`` must not be empty."""
-    return min(now, max(usable, key=_sort_key).stopped) - policy.pitr
+    oldest_first = sorted(usable, key=_sort_key)
+    begin = min(now, oldest_first[-1].stopped) - policy.pitr
+    return begin if policy.trusts_clock else min(begin, begin_despite_jumps(oldest_first, policy.pitr))
 
 
 def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> dict[str, str]:
@@ -51,6 +60,15 @@ def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> d
     ``usable`` are all snapshots that can be restored. Other snapshots must not be included: otherwise one of them could
     be kept in place of a usable one.
     """
+    future = {each.id: "dated in the future" for each in usable if is_in_future(each, now)}
+    recorded = [each for each in usable if each.id not in future]
+    corrected = redated(sorted(usable, key=_sort_key), now)
+    why = _kept_by_dates(recorded, policy, now) | _kept_by_dates(corrected, policy, now)
+    return why if policy.trusts_clock else future | why
+
+
+def _kept_by_dates(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> dict[str, str]:
+    """Apply the policy to the dates that these snapshots have."""
     if not usable:
         return {}
     newest_first = sorted(usable, key=_sort_key, reverse=True)

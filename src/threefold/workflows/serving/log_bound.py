@@ -52,6 +52,8 @@ class _NextLook:
     refresh_at: datetime
 
     def is_due(self, leader: LeaderStatus, now: datetime) -> bool:
+        if now < self.refresh_at - _REFRESH:  # the clock was set back since this plan
+            return True
         refreshes = leader.settled >= self.refresh_position and now >= self.refresh_at
         return refreshes or (leader.settled >= self.position and now >= self.not_before)
 

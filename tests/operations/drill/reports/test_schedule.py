@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
 from itertools import pairwise
 
 import pytest
 
 from threefold.operations.drill.reports.schedule import DrillSchedule, History
-from threefold.operations.drill.reports.summary import Summary
+from threefold.operations.drill.reports.summary import Link, Summary
 
 START, DAY = datetime(2030, 1, 1, 2, tzinfo=UTC), timedelta(days=1)
 TWICE_A_YEAR = DrillSchedule(182 * DAY)
@@ -57,3 +58,11 @@ def test_a_set_day_applies_once() -> None:
 @pytest.mark.parametrize(("max_age", "days"), [(None, 184), (100 * DAY, 100), (0 * DAY, 0)])
 def test_the_alert_follows_the_schedule_unless_max_drill_age_is_set(max_age: timedelta | None, days: int) -> None:
     assert DrillSchedule(182 * DAY, max_age=max_age).max_age_s(START, START) == days * 86400
+
+
+def test_a_report_from_a_clock_that_was_ahead_causes_one_drill_and_then_counts_no_more() -> None:
+    wrong = _summary(START + 365 * DAY, "passed")
+    assert TWICE_A_YEAR.due(History.of([wrong]), START).run
+    right = replace(_summary(START, "passed"), name=f"0002-{START:%Y%m%dT%H%M%SZ}", previous=(Link(wrong.name, ""),))
+    due = TWICE_A_YEAR.due(History.of([wrong, right]), START + DAY)
+    assert (due.run, due.next_due) == (False, START + 182 * DAY)

@@ -12,6 +12,7 @@ from threefold.operations.recovery_time.estimate import DEFAULT_RATES, Rates
 
 _MAX_EARLY: Final = timedelta(hours=1)  # a daily timer does not fire at the same second each day
 _MAX_GRACE: Final = timedelta(days=2)  # for the daily timer, and for the drill itself
+_MAX_CLOCK_ERROR: Final = timedelta(days=1)
 _RETRY_DAYS: Final = (1, 2, 4, 7)
 
 
@@ -27,7 +28,7 @@ class History:
 
     @classmethod
     def of(cls, summaries: Iterable[Summary]) -> History:
-        ordered = sorted(summaries, key=lambda each: (each.began, each.number))
+        ordered = sorted(_without_postdated(summaries), key=lambda each: (each.began, each.number))
         last = max((index for index, each in enumerate(ordered) if each.outcome == "passed"), default=-1)
         return cls(ordered[last] if last >= 0 else None, tuple(ordered[last + 1 :]))
 
@@ -96,6 +97,9 @@ class DrillSchedule:
 
     def due(self, history: History, now: datetime) -> Due:
         """A failed drill is repeated until one passes, after 1, 2 and 4 days, and then every week."""
+        newest = history.attempts[-1] if history.attempts else history.passed
+        if newest is not None and newest.began > now + _MAX_CLOCK_ERROR:
+            return Due(True, f"A drill is due: the last one is dated {day_of(newest.began)}, in the future.", now)
         due_at = self.due_at(history.passed_at) or now
         is_due = now >= due_at - self._early
         if history.attempts and (is_due or history.failed):
@@ -119,6 +123,19 @@ class DrillSchedule:
     @property
     def _grace(self) -> timedelta:
         return min(_MAX_GRACE, self.every / 4)
+
+
+def _without_postdated(summaries: Iterable[Summary]) -> list[Summary]:
+    """Leave out each report that is dated long after the newest one that follows it: its clock was ahead."""
+    latest: dict[str, datetime] = {}  # by name: the date of the report that ends its chain
+    plausible = []
+    for summary in sorted(summaries, key=lambda each: each.number, reverse=True):
+        limit = latest.get(summary.name, summary.began)
+        if summary.began <= limit + _MAX_CLOCK_ERROR:
+            plausible.append(summary)
+        for link in summary.previous:
+            latest.setdefault(link.name, limit)
+    return plausible
 
 
 def day_of(at: datetime) -> str:
