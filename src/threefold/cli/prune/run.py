@@ -10,15 +10,18 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import check_membership
-from threefold.assembly.bootstrap.upkeep import policy_of, thresholds_of
+from threefold.assembly.bootstrap.upkeep import thresholds_of
 from threefold.cli.prune.options import PruneOptions
 from threefold.cli.shared.words import facts_table, moment
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.machine_id import this_boot
 from threefold.kernel.words import duration, plural, size
 from threefold.operations.upkeep.full_stores import measure_rooms
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.retention import RetentionPolicy
+from threefold.workflows.clock import policy_for_prune
 from threefold.workflows.production import require_production
 
 _MAX_SHOWN_KEYS = 20
@@ -26,7 +29,7 @@ _MAX_SHOWN_KEYS = 20
 
 async def prune(given: PruneOptions) -> None:
     output = given.output
-    policy = policy_of(given.settings)
+    policy = await policy_for_prune(given.settings, SystemClock())
     async with given.open("prune") as parts:
         if not given.dry_run:
             await require_production(parts, "prune")
@@ -40,6 +43,7 @@ async def prune(given: PruneOptions) -> None:
                 replace(policy, grace=timedelta(0)) if given.no_grace else policy,
                 repack=thresholds_of(parts.settings),
                 still_members=partial(check_membership, parts),
+                boot=this_boot(),
                 file_sets=[each.name for each in parts.settings.files],
                 rooms=rooms,
             )

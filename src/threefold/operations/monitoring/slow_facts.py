@@ -14,7 +14,6 @@ from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.monitoring.stored_facts import (
-    NEVER,
     Drills,
     Snapshots,
     StoreAccess,
@@ -136,7 +135,7 @@ class SlowFacts:
     def ages_s(self) -> dict[str, float | None]:
         """The age of the newest snapshot, scrub and drill. Infinite: there is none. None: unknown."""
         snapshots, now = self.snapshots.value, self._clock.now().timestamp()
-        newest = max(snapshots.times, default=NEVER) if snapshots else None
+        newest = snapshots.newest(now) if snapshots else None
         drills = self.drills.value
         times = {"snapshot": newest, "scrub": self.scrub.value, "drill": drills.proven if drills else None}
         return {task: None if at is None else max(now - at, 0.0) for task, at in times.items()}

@@ -24,7 +24,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 from threefold.kernel import words
@@ -39,6 +39,7 @@ from threefold.operations.upkeep.file_sets import PrunedSet, by_set, horizon_of
 from threefold.operations.upkeep.full_stores import Rooms, announce
 from threefold.operations.upkeep.listed_sizes import manifest_bytes, total_bytes, uniform_sizes
 from threefold.operations.upkeep.listing import union
+from threefold.operations.upkeep.mark_times import MarkTimes
 from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.reachability import FORK_BYTES, Survey, deletable_now
 from threefold.operations.upkeep.repack import Repack, RepackReport
@@ -60,11 +61,6 @@ _INTENT_UNCONFIRMED: Final = (
     "cannot confirm that this run may still delete: it was suspended too long, or fewer than two stores answer"
 )
 _MAX_CONCURRENT_LOCK_QUERIES: Final = 16
-# A run deletes only while its intent is younger than the first value. Another run removes the intent only when it is
-# older than the second, so a process that checks during a delete always finds the intent. The second value is larger
-# because clocks differ and a delete may still be in progress.
-_INTENT_VALID_FOR: Final = timedelta(hours=12)
-_INTENT_EXPIRED_AFTER: Final = 2 * _INTENT_VALID_FOR
 
 
 async def _always_members() -> None:
@@ -87,12 +83,15 @@ class Prune:
         repack: Thresholds | None = None,
         still_members: Callable[[], Awaitable[None]] = _always_members,
         file_sets: Collection[str] = (),
+        boot: str = "",
         rooms: Rooms | None = None,
     ) -> None:
         """Prepare a run that keeps what ``policy`` requires.
 
         ``repack`` None disables repacking. ``file_sets`` names the sets in the settings; other sets keep all their
         versions. ``rooms`` says which stores are too full for a repack.
+
+        ``boot`` identifies the monotonic clock (mark_times.py).
 
         ``still_members`` raises Unavailable if the membership has changed. After such a change, a process that queries
         two of the new stores could miss an intent that is only on two of the old ones.
@@ -105,6 +104,7 @@ class Prune:
         self._thresholds = repack
         self._still_members = still_members
         self._file_sets = file_sets
+        self._times = MarkTimes(clock, boot)
         self._rooms = rooms or Rooms()
         self._surveyor = Surveyor(stores, keyring, clock, progress, policy, fork_bytes=fork_bytes)
 
@@ -115,14 +115,15 @@ class Prune:
         """
         marks = await read_marks(self._stores, self._keyring)
         seen = await self._surveyor.survey()
-        now = self._clock.now()
         report = PruneReport(dry_run, seen.verdict.kept, seen.verdict.wal_from, away=dict(seen.away))
         await self._check_listings(marks.marks, seen)
-        superseded = _superseded(marks.marks)
+        postdated = list(filter(self._times.is_postdated, marks.marks))
+        superseded = [*_superseded(marks.marks), *postdated]
         if not dry_run:
-            await self._remove_leftovers(marks, superseded, now)
+            await self._remove_leftovers(marks, superseded)
+        marks.marks = [mark for mark in marks.marks if mark not in postdated]
         active_marks = [mark for mark in marks.marks if mark not in superseded]
-        due = [mark for mark in active_marks if now - mark.at >= self._policy.grace]
+        due = [mark for mark in active_marks if self._times.age(mark) >= self._policy.grace]
         report.waiting = sum(len(mark.keys) for mark in active_marks if mark not in due)
         self._add_notes(report, seen)
         for mark in due:
@@ -131,7 +132,7 @@ class Prune:
             else:
                 if report.away.keys() == self._stores.keys():
                     break  # no store can be pruned now: a later run continues
-                expired = [each.key for each in marks.intents if each.id == mark.id and _is_expired(each, now)]
+                expired = [each.key for each in marks.intents if each.id == mark.id and self._times.is_expired(each)]
                 await self._process_mark(mark, expired, seen, report)
         if dry_run:
             report.freed_bytes = total_bytes(seen.survey, report.due)
@@ -142,8 +143,9 @@ class Prune:
         report.marked = sorted(seen.verdict.keys - marks.marked_keys())
         report.marked_bytes = total_bytes(seen.survey, report.marked)
         if report.marked and not dry_run:
-            now = self._clock.now()  # a repack may have taken hours
-            await self._put(Mark(self._new_id(now), now, frozenset(report.marked), tuple(sorted(seen.verdict.kept))))
+            await self._put(
+                self._times.dated(self._times.new_id(), frozenset(report.marked), tuple(sorted(seen.verdict.kept)))
+            )
         return report
 
     async def _check_listings(self, marks: Sequence[Mark], seen: SurveyResult) -> None:
@@ -211,7 +213,7 @@ class Prune:
                 await self._delete_everywhere(expired)  # otherwise every run would leave one more intent
             if not spared:
                 return
-            rest = Mark(self._new_id(self._clock.now()), mark.at, mark.keys - spared, mark.kept)
+            rest = replace(mark, id=self._times.new_id(), keys=mark.keys - spared)
             try:
                 await self._put(rest)
             except Unavailable:
@@ -226,7 +228,7 @@ class Prune:
 
     async def _write_intent(self, mark: Mark, keys: frozenset[str]) -> Mark:
         """Write a delete intent for ``keys`` to two stores. Raises Unavailable."""
-        intent = Mark(mark.id, self._clock.now(), keys, mark.kept, self._clock.new_id()[:8])
+        intent = self._times.dated(mark.id, keys, mark.kept, self._clock.new_id()[:8])
         await self._put(intent)
         return intent
 
@@ -235,7 +237,7 @@ class Prune:
         for store in self._stores.values() if keys else ():
             await store.delete(keys)
 
-    async def _remove_leftovers(self, marks: Marks, superseded: Sequence[Mark], now: datetime) -> None:
+    async def _remove_leftovers(self, marks: Marks, superseded: Sequence[Mark]) -> None:
         """Remove superseded marks, and expired intents whose run ended before it removed them."""
         keys = [mark.key for mark in superseded]
         if marks.listed == self._stores.keys():
@@ -243,7 +245,7 @@ class Prune:
             orphans = [each for each in marks.intents if replace(each, sentence="").key not in mark_keys]
             # An intent without a mark may still be in use: a third run can have removed the mark. So only expired ones
             # go.
-            keys += [each.key for each in orphans if _is_expired(each, now)]
+            keys += [each.key for each in orphans if self._times.is_expired(each)]
         await self._delete_everywhere(keys)
 
     async def _deletable(self, due: frozenset[str] | set[str], survey: Survey, report: PruneReport) -> set[str]:
@@ -350,7 +352,7 @@ class Prune:
         The membership must be unchanged too. This is checked before every delete request. The process may have been
         suspended, without its clock showing it, and another run may have removed the intent.
         """
-        if self._clock.now() - intent.at >= _INTENT_VALID_FOR:
+        if not self._times.is_valid(intent):
             return False
         try:
             await self._still_members()
@@ -437,10 +439,6 @@ class Prune:
         body = encode(mark, self._keyring, nonce_from(self._clock.new_id()))
         await announce(self._stores, mark.key, body)
 
-    def _new_id(self, now: datetime) -> str:
-        """Return a unique id for a mark, which begins with the time ``now``."""
-        return f"{now:%Y%m%dT%H%M%SZ}-{self._clock.new_id()[:8]}"
-
     def _add_notes(self, report: PruneReport, seen: SurveyResult) -> None:
         """Explain in the report why objects are kept, and on which stores nothing is deleted."""
         if seen.verdict.blocked:
@@ -453,11 +451,6 @@ class Prune:
         report.notes += [
             f"{name} does not list all objects ({why}): nothing is deleted there" for name, why in seen.away.items()
         ]
-
-
-def _is_expired(intent: Mark, now: datetime) -> bool:
-    """Decide whether the intent is so old that no run deletes by it."""
-    return now - intent.at >= _INTENT_EXPIRED_AFTER
 
 
 def _superseded(marks: Sequence[Mark]) -> list[Mark]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged
@@ -36,6 +37,7 @@ class StoredReports:
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
         self._documents = StoredDocuments(stores, keyring, clock, "drills")
+        self._clock = clock
 
     async def listing(self) -> Listing:
         parts = [name.partition("/") for name in await self._documents.names()]
@@ -62,7 +64,10 @@ class StoredReports:
     async def history(self) -> History:
         """Reads the summaries from the newest back to a passed drill. A damaged one does not count as passed."""
         found = []
-        for name in sorted((await self.listing()).summaries, key=drill_id_of, reverse=True):
+        names = sorted((await self.listing()).summaries, key=drill_id_of, reverse=True)
+        tomorrow = f"{self._clock.now() + timedelta(days=1):%Y%m%dT%H%M%SZ}"
+        plausible = [name for name in names if drill_id_of(name) <= tomorrow]  # a wrong date must not hide later drills
+        for name in plausible or names:
             try:
                 summary = await self.summary(name)
             except Damaged:
