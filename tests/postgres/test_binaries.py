@@ -30,6 +30,7 @@ def bare(monkeypatch: pytest.MonkeyPatch, home: Path) -> None:
     """A machine whose only PostgreSQL is the Python wheel."""
     monkeypatch.setenv("PATH", str(home / "nothing"))
     monkeypatch.setattr(binaries, "_DEBIAN", home / "debian")
+    monkeypatch.setattr(binaries, "_RED_HAT", home / "red-hat")
 
 
 def test_the_wheel_is_used_if_no_other_is_installed(bare: None) -> None:

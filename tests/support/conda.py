@@ -13,6 +13,7 @@ import pytest
 from tests.support.certificates import system_environment
 
 POSTGRESQL = {16: "postgresql=16.14", 17: "postgresql=17.10"}
+COMPLETE_POSTGRESQL_18 = "postgresql=18.6"  # the other tests use the bundled build
 # Since 15.20, PostgreSQL gives each column the option pg_attver. pg_upgrade copies it, and 18.6 does not know it.
 EARLIER_POSTGRESQL_15 = "postgresql=15.17"
 KUBERNETES = "kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34"

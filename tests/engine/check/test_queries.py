@@ -9,7 +9,8 @@ from threefold.engine.check.queries import judge, query_primary, try_replication
 from threefold.engine.health.primary_facts import Override
 from threefold.kernel.errors import BadInput
 from threefold.kernel.finding import Severity
-from threefold.postgres.binaries import features
+from threefold.postgres.binaries import installed_extensions
+from threefold.postgres.build import missing_options
 from threefold.postgres.replication.connection import ReplicationLink
 
 
@@ -96,12 +97,12 @@ async def test_a_missing_permission_and_a_missing_role_are_reported() -> None:
 @pytest.mark.parametrize("major", BOTH)
 async def test_features_of_an_installation_match_its_server(major: int) -> None:
     async with cluster(major) as primary:
-        installed = features(primary.server.binaries)
+        missing = missing_options(primary.server.binaries.bin_dir)
         names = {name for (name,) in await primary.sql("SELECT name FROM pg_available_extensions")}
-        assert names == installed.extensions
+        assert names == installed_extensions(primary.server.binaries)
         try:
             await primary.sql("CREATE COLLATION by_icu (provider = icu, locale = 'en')")
         except psycopg.errors.FeatureNotSupported:
-            assert not installed.icu
+            assert "ICU" in missing
         else:
-            assert installed.icu
+            assert "ICU" not in missing

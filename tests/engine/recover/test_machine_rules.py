@@ -73,8 +73,7 @@ def test_each_lack_has_its_command_and_its_effect():
         "17.9",
         17,
         frozenset({"plpgsql", "hstore"}),
-        icu=False,
-        lz4=False,
+        missing_options=frozenset({"ICU", "lz4"}),
         missing_locales=frozenset({"en_US.utf8"}),
         missing_libraries=frozenset({"$libdir/postgis-3", "/opt/own.so", "pg_cron"}),
     )
@@ -88,6 +87,23 @@ def test_each_lack_has_its_command_and_its_effect():
         ("the library pg_cron", f"{programs}-cron", Effect.WORKS),
         ("the corrections of the old server's PostgreSQL 17.10", programs, Effect.WORKS),
     ]
+
+
+@pytest.mark.parametrize(
+    ("old", "effects"),
+    [
+        (Installation(build=("ICU", "lz4")), [Effect.MAY_FAIL]),
+        (Installation(build=("TLS",)), [Effect.MAY_FAIL]),
+        (Installation(icu="153.120", build=("ICU", "of a later release")), []),
+        (Installation(build=()), []),
+        (Installation(icu="153.120"), [Effect.WORKS]),
+        (Installation(), []),
+        (None, []),
+    ],
+)
+def test_only_a_recorded_build_that_had_more_keeps_production_closed(old, effects):
+    offer = Offer("18.6", 18, missing_options=frozenset({"lz4", "TLS"}))
+    assert [each.effect for each in lacks(ServerRecord(installation=old), offer)] == effects
 
 
 def test_an_extension_that_the_old_server_lacked_too_is_only_named():

@@ -132,8 +132,8 @@ class RecoverOptions(KeyOptions, work="run:recover"):
         bool,
         typer.Option(
             "--open-anyway",
-            help="Open the database even if this machine lacks one of its extensions, or if duplicates prevent the "
-            "rebuild of an index. Each fault is listed.",
+            help="Open the database even if this machine lacks one of its extensions or a part of the primary's "
+            "build, such as lz4, or if duplicates prevent the rebuild of an index. Each fault is listed.",
         ),
     ] = False
     for_other_machine: Annotated[

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.postgres.build import BUILD_OF_SERVER
 from threefold.postgres.collations import IN_USE, digests_query
 from threefold.postgres.sql import read_only_session
 from threefold.postgres.text_indexes import USES_CHAR_SIGN
@@ -35,14 +36,15 @@ SELECT ARRAY(SELECT extname::text FROM pg_extension ORDER BY 1) AS extensions,
        ARRAY(SELECT c.oid::regclass::text FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
               WHERE c.relkind = 'i' AND c.relpersistence <> 't' AND {USES_CHAR_SIGN} ORDER BY 1) AS char_indexes
 """  # noqa: S608 - only a constant is inserted
-_INSTALLATION: Final = """\
+_INSTALLATION: Final = f"""\
 SELECT split_part(current_setting('server_version'), ' ', 1) AS version,
        coalesce(substring(version() FROM '-(musl)'), (SELECT pg_collation_actual_version(oid) FROM pg_collation
                   WHERE collprovider = 'c' AND collcollate !~* '^(C|POSIX)([.]|$)' LIMIT 1), '') AS libc,
        coalesce((SELECT pg_collation_actual_version(oid) FROM pg_collation
                   WHERE collname = 'und-x-icu' LIMIT 1), '') AS icu,
        ARRAY(SELECT name::text FROM pg_available_extensions ORDER BY 1) AS extensions,
-       ARRAY(SELECT DISTINCT collcollate FROM pg_collation WHERE collprovider = 'c' ORDER BY 1) AS locales"""
+       ARRAY(SELECT DISTINCT collcollate FROM pg_collation WHERE collprovider = 'c' ORDER BY 1) AS locales,
+       {BUILD_OF_SERVER} AS build"""  # noqa: S608 - only a constant is inserted
 _EVERYWHERE: Final = frozenset({"C", "POSIX"})
 
 
@@ -137,4 +139,7 @@ async def read_needs(dsn: str, application_name: str) -> tuple[tuple[DatabaseNee
     # A database that is not readable often has the collation of one that is.
     databases = (replace(each, collations=tuple(map(reader.for_record, each.collations))) for each in found.values())
     locales = tuple(each for each in row["locales"] if each not in _EVERYWHERE)
-    return tuple(databases), Installation(row["version"], row["libc"], row["icu"], tuple(row["extensions"]), locales)
+    installation = Installation(
+        row["version"], row["libc"], row["icu"], tuple(row["extensions"]), locales, tuple(row["build"])
+    )
+    return tuple(databases), installation

@@ -84,7 +84,8 @@ class SettingsRecorder:
         self._newest = self._newest or await self._read_newest()
         if self._newest is not None:
             before_name, before = self._newest
-            if before_name.loaded == name.loaded and _readable(record) <= _readable(before) and before.installation:
+            is_complete = _readable(record) <= _readable(before) and before.build is not None
+            if before_name.loaded == name.loaded and is_complete:
                 return
             record = record.with_rules_in_force(before)
             # After a crash, the primary's position can be lower than it was. The new name must still sort last.

@@ -388,6 +388,7 @@ class Placement:
         if binaries:
             check = MachineCheck(binaries, self.progress_log, start.run_as if start else None)
             check.tolerates = request.open_anyway or start is None
+            check.is_copy = request.drill or request.isolated
             check.way_out = "" if request.drill else "or go on without it: threefold recover --open-anyway"
         self.machine = RecoveryMachine(check, self.progress_log, starts=start is not None, only=request.databases)
         await self.machine.admit(self.record)

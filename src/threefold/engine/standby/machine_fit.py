@@ -20,7 +20,8 @@ from threefold.engine.recover.folder.destination import disk_errors, read_marker
 from threefold.engine.recover.folder.reservation import is_reserved
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.needs import locales_in_use
-from threefold.engine.recover.machine.requirements import Effect
+from threefold.engine.recover.machine.offer import inspect_offer
+from threefold.engine.recover.machine.requirements import LACKS, Effect, lacks
 from threefold.engine.recover.machine.sort_history import with_unknown_order
 from threefold.engine.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.engine.recover.replay.opening import reserved
@@ -116,6 +117,22 @@ class MachineFit:
             with disk_errors(self._data_dir):
                 update_marker(self._data_dir, machine=entry)
 
+    async def require_build(self, runner: StandbyRunner) -> None:
+        """Raise NotOpened if this PostgreSQL may not read what the primary's wrote, unless that is allowed."""
+        allowed = self._data_dir / OPEN_ANYWAY
+        newest = next((each for each in (self._newer, *self._records()[::-1]) if each and each.build is not None), None)
+        if newest is None or not newest.build or allowed.exists():
+            return
+        record = ServerRecord(installation=newest.installation)
+        offer = await asyncio.to_thread(inspect_offer, runner.server.binaries, record)
+        for lack in lacks(record, offer):
+            if lack.effect is Effect.MAY_FAIL:
+                raise NotOpened(
+                    f"the standby is not promoted, because {LACKS} {lack.what}",
+                    hint=f"install it as root, and restart this site's agent (or go on without it: `touch {allowed}`):"
+                    f"\n{lack.command}",
+                )
+
     async def needs_inspection(self, runner: StandbyRunner) -> bool:
         """Decide whether the promotion has to check the indexes or repair sequences. True also if that is unknown."""
         try:
@@ -123,6 +140,8 @@ class MachineFit:
             if await asyncio.to_thread(unlogged_sequences.any_unwritten, self._data_dir):
                 return True
         except (ThreefoldError, OSError):
+            return True
+        if runner.runs_other_programs():  # `promote` restarts the server, with the programs that were compared
             return True
         return not self._saw_databases or bool(_entry(self._data_dir).get("inspect", True))
 
@@ -165,12 +184,13 @@ class MachineFit:
         return indexes.outcome()
 
     def forget(self) -> None:
-        """Clear the comparison from the marker.
+        """Clear the comparison from the marker, and the permission to open the database anyway.
 
         Call this after a promotion: the indexes then belong to this machine.
         """
         with disk_errors(self._data_dir):
             update_marker(self._data_dir, machine={})
+            (self._data_dir / OPEN_ANYWAY).unlink(missing_ok=True)
 
     def _records(self) -> list[ServerRecord]:
         """Read the first and the newest record of the primary's needs from the marker."""

@@ -127,6 +127,7 @@ class Promotion:
         position = await self._runner.position()
         last_commit = ""
         if not position.primary:
+            await machine.require_build(self._runner)
             await self._runner.detach()
             await self._prepare_promotion(settings, position)
             ((last_commit,),) = await self._runner.queries.rows(

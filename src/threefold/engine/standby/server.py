@@ -130,13 +130,24 @@ class StandbyRunner:
         self._receiver_off = False
         await self._write_settings()
         port = port_of_running(self.server)
-        if port is not None and port != self.place.port:
+        if port not in {None, self.place.port} or self.runs_other_programs():
             await self.stop()
         if self.server.pid is None:
             await self.launch()
         else:
             self.server.reload()
             await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, POLL_S)
+
+    def runs_other_programs(self) -> bool:
+        """Decide whether the running server is of another installation, as after a complete build was installed."""
+        if self.server.pid is None:
+            return False
+        try:
+            options = (self.data_dir / "postmaster.opts").read_text(errors="surrogateescape")
+        except OSError:
+            return False
+        program = options.partition(' "')[0].strip()
+        return bool(program) and Path(program).resolve().parent != self.server.binaries.bin_dir
 
     async def follow(self, conninfo: str | None) -> None:
         """Make the standby stream from the primary at ``conninfo``.

@@ -135,7 +135,8 @@ class Installation:
     """What the server's machine offered, and so what a database may have begun to use since it was recorded.
 
     ``version`` is PostgreSQL's, such as 17.4. ``libc`` and ``icu`` are the collation versions of these libraries, or
-    empty. Alpine's C library has no such version, and is recorded as "musl".
+    empty. Alpine's C library has no such version, and is recorded as "musl". ``build`` names the optional parts of
+    PostgreSQL (postgres/build.py), and is None in the record of an earlier release.
     """
 
     version: str = ""
@@ -143,6 +144,7 @@ class Installation:
     icu: str = ""
     extensions: Sequence[str] = ()
     locales: Sequence[str] = ()
+    build: Sequence[str] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +176,11 @@ class ServerRecord:
     wal_changed: float = 0.0  # a pg_wal that is a folder has been modified at this Unix time or later
     document: str = ""  # the name of the newest document that was considered
     replaces_files: bool = False  # the settings and rules are newer than the restored files
+
+    @property
+    def build(self) -> Sequence[str] | None:
+        """Return the optional parts that the server's PostgreSQL was built with, or None if they are not recorded."""
+        return self.installation.build if self.installation else None
 
     def in_folder(self, path: str) -> str | None:
         """Return ``path`` relative to the server's data directory, or None if it is outside or that is unknown."""

@@ -42,13 +42,14 @@ class MachineCheck:
     """Compares this machine with the records of one old server: its installed software, and how it sorts text.
 
     With ``tolerates``, a lack that leaves the server partly working is only named. ``way_out`` tells the user how to
-    allow that.
+    allow that. ``is_copy`` says that the server is not for production, so its build may have less than the old one.
     """
 
     binaries: Binaries
     progress: Progress
     run_as: str | None = None
     tolerates: bool = False
+    is_copy: bool = False
     way_out: str = ""
     records: list[ServerRecord] = field(default_factory=list)
     _named: set[str] = field(default_factory=set)
@@ -92,14 +93,20 @@ class MachineCheck:
         Each tolerated lack is named in a note, once.
         """
         found = await self.lacks(record)
-        tolerated = {Effect.WORKS, Effect.PARTLY_WORKS} if self.tolerates else {Effect.WORKS}
+        tolerated = self._tolerated()
         for text in (str(each) for each in found if each.effect in tolerated):
             if text not in self._named:
                 self._named.add(text)
                 self.progress.note(text)
         if blocking := [each for each in found if each.effect not in tolerated]:
-            can_go_on = all(each.effect is Effect.PARTLY_WORKS for each in blocking)
+            can_go_on = all(each.effect is not Effect.UNUSABLE for each in blocking)
             raise MachineLacks(blocking, f" ({self.way_out})" if can_go_on and self.way_out else "")
+
+    def _tolerated(self) -> set[Effect]:
+        """Return the effects of the lacks that are only named."""
+        if self.tolerates:
+            return {Effect.WORKS, Effect.MAY_FAIL, Effect.PARTLY_WORKS}
+        return {Effect.WORKS, Effect.MAY_FAIL} if self.is_copy else {Effect.WORKS}
 
     async def lacks(self, record: ServerRecord) -> list[Lack]:
         """List the locales, extensions, libraries and features that the record needs, and this machine lacks.

@@ -26,11 +26,11 @@ def machine_needs(record: ServerRecord, major: int) -> list[Need]:
     """List what a machine needs for the server of this record: the programs, locales, extensions and libraries."""
     apt = Installer.APT
     release = f"{record.installation.version} or a later {major}.x" if record.installation else str(major)
-    built_with = [
+    built_with = record.build or [
         *["ICU"] * any(each.provider == "i" for each in record.collations),
         *["lz4"] * any(each.lz4 for each in record.databases),
     ]
-    programs = f"PostgreSQL {release}" + (f", with {' and '.join(built_with)}" if built_with else "")
+    programs = f"PostgreSQL {release}" + (f", with {listed(built_with)}" if built_with else "")
     extensions = sorted(extensions_in_use(record))
     modules = {name: f"the extension {name}" for name in extensions}
     for name in map(packages.module_name, preloaded_libraries(record)):
@@ -50,6 +50,12 @@ def machine_needs(record: ServerRecord, major: int) -> list[Need]:
         ),
         *(Need(f"the library {name}, which no store has") for name in own_files),
     ]
+
+
+def listed(names: Sequence[str]) -> str:
+    """Join one or more names for a sentence, as in "ICU, lz4 and TLS"."""
+    *others, last = names
+    return f"{', '.join(others)} and {last}" if others else last
 
 
 def locales_in_use(record: ServerRecord) -> dict[str, str]:

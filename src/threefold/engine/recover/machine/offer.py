@@ -15,10 +15,11 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.machine.needs import locales_in_use, preloaded_libraries
-from threefold.engine.recover.machine.packages import Installer
+from threefold.engine.recover.machine.packages import Installer, for_complete_build
 from threefold.engine.recover.machine.requirements import Offer
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.postgres.binaries import Binaries, features, library_folder
+from threefold.postgres.binaries import Binaries, installed_extensions, library_folder
+from threefold.postgres.build import missing_options
 from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.storage.vault.server_record import Installation, ServerRecord
 
@@ -46,22 +47,20 @@ def inspect_offer(binaries: Binaries, record: ServerRecord) -> Offer:
         raise BadInput(
             f"the log contains pages compressed with {compression}, and PostgreSQL in {binaries.bin_dir} is built "
             f"without {compression}",
-            hint=f"install a PostgreSQL {binaries.major} with {compression}, as the distributions' packages have it",
+            hint=f"install a PostgreSQL {binaries.major} with {compression} as root, and try again:\n"
+            + for_complete_build(binaries.major, _installer()),
         )
     try:
-        has = features(binaries)
-        extensions, icu = has.extensions, has.icu
+        extensions = installed_extensions(binaries)
     except NotFound:  # no pg_config: nothing is reported as missing
-        extensions, icu = None, True
-    uses_lz4 = any(each.lz4 for each in record.databases)
+        extensions = None
     libraries = {*preloaded_libraries(record), *(name for each in record.databases for name in each.libraries)}
     has_library = library_test(binaries) if libraries else bool
     return Offer(
         binaries.version,
         binaries.major,
         extensions,
-        icu=icu,
-        lz4=not (uses_lz4 and rejected_settings(binaries, {"default_toast_compression": "lz4"})),
+        missing_options=missing_options(binaries.bin_dir),
         # PostgreSQL checks the value of an lc_ setting by loading the locale.
         missing_locales=frozenset(
             name for name in locales_in_use(record) if rejected_settings(binaries, {"lc_monetary": name})

@@ -37,6 +37,10 @@ _SAME_NAME: Final = """
     hll hypopg ip4r mysql_fdw orafce pg_qualstats pg_stat_kcache pg_wait_sampling pgaudit pglogical pgrouting pgtap
     plpgsql_check plproxy plr plsh powa repmgr rum semver set_user tds_fdw wal2json
 """
+_NEWEST_IN_DEBIAN: Final = 17
+_ADD_REPOSITORY: Final = (
+    "apt-get install -y postgresql-common ca-certificates && /usr/share/postgresql-common/pgdg/apt.*.sh -y"
+)
 _CHARSETS: Final = {"UTF8": "UTF-8", "LATIN1": "ISO-8859-1", "LATIN2": "ISO-8859-2", "LATIN9": "ISO-8859-15"}
 
 
@@ -65,6 +69,16 @@ def for_programs(major: int, installer: Installer) -> str:
         Installer.DNF: f"dnf install -y postgresql{major}-server postgresql{major}-contrib",
         Installer.IMAGE: _with_image(major),
     }[installer]
+
+
+def for_complete_build(major: int, installer: Installer) -> str:
+    """Return the command that replaces an incomplete build, such as the bundled one, by a distribution's.
+
+    For a version that Debian lacks, it first adds PostgreSQL's own repository, with the script that Debian ships.
+    """
+    command = for_programs(major, installer)
+    needs_repository = installer is Installer.APT and major > _NEWEST_IN_DEBIAN
+    return f"{_ADD_REPOSITORY} && {command}" if needs_repository else command
 
 
 def for_module(name: str, major: int, installer: Installer) -> str:

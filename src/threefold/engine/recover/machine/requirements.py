@@ -12,10 +12,11 @@ from enum import Enum, auto
 from typing import Final
 
 from threefold.engine.recover.machine import packages
-from threefold.engine.recover.machine.needs import extensions_in_use, locales_in_use, preloaded_libraries
+from threefold.engine.recover.machine.needs import extensions_in_use, listed, locales_in_use, preloaded_libraries
 from threefold.engine.recover.machine.packages import Installer
 from threefold.kernel.sql_text import identifier
 from threefold.kernel.words import plural
+from threefold.postgres.build import BUILD_OPTIONS
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
 LACKS: Final = "this machine lacks"
@@ -29,14 +30,14 @@ class Offer:
     """What this machine and its PostgreSQL have of the things that one server needs.
 
     ``extensions`` has the installed extensions, or is None if they are unknown. ``missing_locales`` and
-    ``missing_libraries`` have those that the server's record names, and this machine lacks.
+    ``missing_libraries`` have those that the server's record names, and this machine lacks. ``missing_options`` has
+    the optional parts that this PostgreSQL was built without.
     """
 
     version: str
     major: int
     extensions: frozenset[str] | None = None
-    icu: bool = True
-    lz4: bool = True
+    missing_options: frozenset[str] = frozenset()
     missing_locales: frozenset[str] = frozenset()
     missing_libraries: frozenset[str] = frozenset()
     installer: Installer = Installer.APT
@@ -46,6 +47,7 @@ class Effect(Enum):
     """What a lack means for the recovered server."""
 
     WORKS = auto()  # it is only named
+    MAY_FAIL = auto()  # the old server's build had it, and no catalog shows whether it was used
     PARTLY_WORKS = auto()  # some tables or functions fail, and PostgreSQL says so
     UNUSABLE = auto()  # clients cannot connect, or the order of the indexes cannot be checked
 
@@ -68,7 +70,8 @@ class Lack:
 
 def lacks(record: ServerRecord, offer: Offer) -> list[Lack]:
     """List everything that the server needs and the machine lacks, the gravest first."""
-    return [*_locales(record, offer), *_build(record, offer), *_modules(record, offer), *_release(record, offer)]
+    rules = (_locales, _options_in_use, _build, _modules, _unrecorded_build, _release)
+    return [lack for rule in rules for lack in rule(record, offer)]
 
 
 def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -80,14 +83,31 @@ def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
             yield Lack(f"the locale {name}{_used_by(users)}", command, Effect.UNUSABLE)
 
 
-def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     """Yield a lack for ICU and for lz4, if a database uses it and this PostgreSQL was built without it."""
-    programs = packages.for_programs(offer.major, offer.installer)
+    programs = packages.for_complete_build(offer.major, offer.installer)
     with_icu = [each for each in record.databases if any(used.provider == "i" for used in each.collations)]
-    if with_icu and not offer.icu:
+    if with_icu and "ICU" in offer.missing_options:
         yield Lack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, Effect.UNUSABLE)
-    if (with_lz4 := [each for each in record.databases if each.lz4]) and not offer.lz4:
+    if (with_lz4 := [each for each in record.databases if each.lz4]) and "lz4" in offer.missing_options:
         yield Lack(f"a PostgreSQL with lz4{_used_by(with_lz4)}", programs, Effect.PARTLY_WORKS)
+
+
+def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    """Yield one lack for the optional parts that the old server's PostgreSQL had, and this one was built without."""
+    if missing := [name for name in record.build or () if name in offer.missing_options]:
+        at_risk = listed([BUILD_OPTIONS[name] for name in missing])
+        what = f"a PostgreSQL built with {listed(missing)}, as the primary's was: {at_risk} can fail"
+        yield Lack(what, packages.for_complete_build(offer.major, offer.installer), Effect.MAY_FAIL)
+
+
+def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+    """Yield a lack of lz4, which is only named, if an earlier release has recorded signs of a distribution's build."""
+    had_icu = bool(record.installation and record.installation.icu)
+    has_signs = had_icu or record.value("default_toast_compression") == "lz4"
+    if record.build is None and has_signs and "lz4" in offer.missing_options:
+        what = f"a PostgreSQL built with lz4, as the primary's probably was: {BUILD_OPTIONS['lz4']} can fail"
+        yield Lack(what, packages.for_complete_build(offer.major, offer.installer), Effect.WORKS)
 
 
 def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:

@@ -67,7 +67,7 @@ class Fault:
 
 
 class NotOpened(Refused, kind="Refused"):
-    """The error for a database that stays closed, because its data contradicts the sort order of this machine."""
+    """The error for a database that stays closed, because this machine's sort order or build does not suit it."""
 
 
 @dataclass
