@@ -1,15 +1,26 @@
-"""A prune on stores whose quota is used up."""
+"""A prune on stores whose disk is full, or whose quota is used up."""
 
 from __future__ import annotations
 
+import asyncio
+import shutil
+from contextlib import ExitStack
+
 import pytest
 
+from tests.support.postgres.cluster import small_disk
+from tests.support.sites.protect_process import site
+from tests.support.storage.changing_database import EAGER, sparse_database
 from tests.support.storage.memory import MemoryStore
-from tests.support.storage.pruning import DAY, check_restorable, history, prune
-from tests.support.storage.stored_data import NAMES, T0, StoredData
+from tests.support.storage.pruning import DAY, SHORT_RETENTION, check_restorable, history, prune
+from tests.support.storage.stored_data import KEYRING, NAMES, T0, StoredData
+from tests.support.waiting import until
 from threefold.kernel.errors import Unavailable
-from threefold.operations.upkeep.full_stores import measure_rooms
+from threefold.kernel.progress import NoProgress
+from threefold.operations.upkeep.full_stores import Rooms, measure_rooms
+from threefold.operations.upkeep.prune import Prune
 from threefold.storage.kinds import unknown_keys
+from threefold.storage.room import Room
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.stores.store import CreateResult, Full, Unknown
 
@@ -64,3 +75,52 @@ async def test_without_an_intent_on_two_stores_nothing_is_deleted_and_the_error_
     assert all(before[name] <= store.objects.keys() for name, store in system.stores.items())
     system.stores["S1"].quota += 10_000
     assert (await prune(system, T0 + 9 * DAY)).deleted.keys() == set(NAMES)
+
+
+async def test_a_repack_does_not_use_the_last_room() -> None:
+    system = await sparse_database()
+    before = set(system.packs())
+    rooms = Rooms({"S1": Room(1 << 30, 0), "S2": Room(16 << 20, 0)})
+    pruning = Prune(system.stores(), KEYRING, system.clock, NoProgress(), SHORT_RETENTION, repack=EAGER, rooms=rooms)
+    assert (await pruning.run()).repack.put_off == "the new packs do not fit on S2"
+    assert set(system.packs()) == before
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_the_protection_resumes_after_a_prune_of_three_full_stores(restarts: bool) -> None:
+    with ExitStack() as disks:
+        async with site(start=False) as env:
+            env.configure(more='[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\n')
+            for store in env.stores.values():
+                store.data = disks.enter_context(small_disk(256)) / "data"
+                store.min_free = 64 << 20
+                store.start()
+            await asyncio.gather(*(store.ready() for store in env.stores.values()))
+            protecting = await env.protect()
+            await env.primary.sql("CREATE TABLE noise AS SELECT gen_random_uuid() FROM generate_series(1, 700000)")
+            await env.done("snapshot")
+            await env.primary.sql("DROP TABLE noise")
+            for _ in range(2):
+                await env.done("snapshot", "--full")
+            for store in env.stores.values():
+                room = shutil.disk_usage(store.data).free - store.min_free
+                (store.data.parent / "other data").write_bytes(bytes(room + 4096))
+
+            async def all_are_full() -> bool:
+                return (await env.done("prune", "--dry-run"))["full"] == list(NAMES)
+
+            await until(all_are_full, "three full stores")
+            commit = asyncio.create_task(env.primary.sql("CREATE TABLE waiting ()"))
+            if restarts:
+                protecting.kill()
+                env.begin_protecting()
+            marking = env.run("prune")
+            assert await marking.ended() == 0, marking.output
+            assert "--no-grace" in marking.output
+            assert not commit.done()
+            assert (await env.done("prune", "--no-grace"))["deleted"].keys() == set(NAMES)
+            await until(commit.done, "the end of the waiting commit")
+            await commit
+            await env.same_as_primary()
+            assert (await env.done("verify"))["restorable"]

@@ -269,6 +269,7 @@ class Journal:
         while (batch := self._queue.get()) is not None:
             failure = self._write(batch)
             self._loop.call_soon_threadsafe(self._committed, batch, failure)
+            del batch  # it keeps its file open, and the disk gets a removed file's room only when that is closed
             if failure is not None:
                 return
 

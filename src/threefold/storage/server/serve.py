@@ -134,6 +134,7 @@ async def _serve(
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+    gc.collect()  # frozen below, the engine of `create_bucket` would keep the room of removed journal files for good
     engine = Engine(config.data_dir, clock, config.engine)
     engine.journal.on_failure = stop.set
     gc.freeze()  # the catalog is long-lived and has no cycles: scanning it repeatedly would delay commits
