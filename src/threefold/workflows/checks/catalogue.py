@@ -16,7 +16,16 @@ from threefold.engine.health.checks import Check, InStatus
 from threefold.kernel.finding import Finding
 from threefold.operations.monitoring.job_checks import JobChecks
 from threefold.operations.monitoring.notifier import UNDELIVERED, UNREACHABLE
-from threefold.workflows.checks import conditional_create, coverage, disks, expiry, processes, receivers, unlogged
+from threefold.workflows.checks import (
+    conditional_create,
+    coverage,
+    disks,
+    expiry,
+    processes,
+    receivers,
+    store_room,
+    unlogged,
+)
 from threefold.workflows.checks.context import Context
 
 _LOCAL_S: Final = 10.0  # for a check that reads only small files of this machine
@@ -97,6 +106,14 @@ def _of_files(context: Context) -> list[Check]:
 
 def _of_stores(context: Context) -> list[Check]:
     return [
+        Check(
+            "store-room",
+            "the stores have room",
+            partial(store_room.check_stores, context.parts.stores, may_ask=not context.in_leader),
+            (store_room.KIND,),
+            every_s=_at_most(_LOCAL_S, context),
+            in_status=InStatus.ALWAYS,
+        ),
         Check(
             "conditional-create",
             "each store refuses a second create",

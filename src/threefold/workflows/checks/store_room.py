@@ -1,0 +1,37 @@
+"""Warns before a store is full, if it reports its room (storage/room.py).
+
+The leader sends no request for this, because the answers to its beacons carry the room.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.words import size
+from threefold.storage.room import Room
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.reserve import ask_room
+from threefold.storage.stores.store import ObjectStore, reported_room
+
+KIND: Final = "store-room"
+_CONSEQUENCE: Final = "while two stores are full, no commit can be protected"
+_REMEDY: Final = "free room on its disk or enlarge it, or shorten [retention] and run `threefold prune`"
+
+
+async def check_stores(stores: Mapping[str, ObjectStore], *, may_ask: bool) -> list[Finding]:
+    """Return a finding for each store whose room is known. With ``may_ask``, first ask those that have not told it."""
+    untold = {name: store for name, store in stores.items() if reported_room(store) is None}
+    if may_ask and untold:
+        await answers_before_deadline(untold, ask_room, wait_for_all=True)
+    return [room_finding(name, room) for name, store in stores.items() if (room := reported_room(store))]
+
+
+def room_finding(store: str, room: Room) -> Finding:
+    """Judge one store's room. Even a full one is only a warning: the leader reports whether commits are protected."""
+    name = f"{KIND}/{store}"
+    if not room.is_low:
+        return Finding(name, Severity.OK, f"store {store} has {size(room.free)} free")
+    state = f"has only {size(room.free)} free" if room.free else "is full"
+    return Finding(name, Severity.WARNING, f"store {store} {state}, and holds {size(room.used)}", _REMEDY, _CONSEQUENCE)
