@@ -56,3 +56,8 @@ class SystemClock:
 
     def new_id(self) -> str:
         return f"{self._random.getrandbits(128):032x}"
+
+
+def suspended_s() -> float:
+    """Return for how long this machine has been suspended since its boot. `Clock.monotonic` omits that time."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)

@@ -17,6 +17,7 @@ from threefold.kernel.finding import Finding
 from threefold.operations.monitoring.job_checks import JobChecks
 from threefold.operations.monitoring.notifier import UNDELIVERED, UNREACHABLE
 from threefold.workflows.checks import (
+    clock,
     conditional_create,
     coverage,
     disks,
@@ -134,6 +135,9 @@ def _of_jobs(context: Context) -> list[Check]:
 def _of_machine(context: Context) -> list[Check]:
     check = partial(Check, every_s=_at_most(_LOCAL_S, context), of_leader=True)
     return [
+        check(
+            "clock", "the clock is right", clock.ClockCheck(context.settings, context.parts.clock).check, (clock.KIND,)
+        ),
         check("own-disk", "Threefold's disk has room", partial(disks.check_own, context), (disks.OWN,)),
         check(
             "primary-disk",
