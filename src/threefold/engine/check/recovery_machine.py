@@ -81,7 +81,7 @@ async def _of_this_machine(record: ServerRecord, major: int, find_binaries: Call
         ),
         *(
             Finding(
-                f"recovery-lacks/{slug(each.what)}",
+                f"recovery-lacks/{slug(each.subject or each.what)}",
                 Severity.WARNING,
                 f"this machine lacks {each.what}",
                 each.command,

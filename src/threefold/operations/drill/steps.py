@@ -9,6 +9,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from threefold.engine.recover.machine.requirements import LACKS
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult
 from threefold.engine.recover.run import recover
@@ -97,10 +98,7 @@ class Steps:
                 self._log.not_checked()
         with self._step("integrity"):
             self._add(integrity=await check_integrity(copy, self._log))
-            self._require(
-                self.result.integrity.checks,
-                "check the same in production; `threefold verify --deep` checks the stores",
-            )
+            self._require(self.result.integrity.checks, _integrity_hint(recovered))
         if self._setup.file_sets:
             with self._step("files"):
                 await self._check_files(copy, recovered.moment)
@@ -281,6 +279,12 @@ class Steps:
 
     def _add_phase(self, name: str, seconds: float) -> None:
         self._add(phases=(*self.result.phases, Phase(name, _PHASES.get(name, name), round(seconds, 3))))
+
+
+def _integrity_hint(recovered: RecoveryResult) -> str:
+    """Advise on data that fails its checks. The cause can be this machine, such as a PostgreSQL without lz4."""
+    lacks = [note for note in recovered.notes if note.startswith(LACKS)]
+    return "\n".join([*lacks, "check the same in production; `threefold verify --deep` checks the stores"])
 
 
 class _WithoutAdvice:

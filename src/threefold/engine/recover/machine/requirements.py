@@ -56,12 +56,13 @@ class Effect(Enum):
 class Lack:
     """Something that the server needs and this machine lacks, with the command that installs it.
 
-    ``what`` continues the words "this machine lacks".
+    ``what`` continues the words "this machine lacks". ``subject`` replaces a long one in the id of a finding.
     """
 
     what: str
     command: str
     effect: Effect
+    subject: str = ""
 
     def __str__(self) -> str:
         """Return the message that tells the user what this machine lacks, and which command installs it."""
@@ -98,7 +99,7 @@ def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     if missing := [name for name in record.build or () if name in offer.missing_options]:
         at_risk = listed([BUILD_OPTIONS[name] for name in missing])
         what = f"a PostgreSQL built with {listed(missing)}, as the primary's was: {at_risk} can fail"
-        yield Lack(what, packages.for_complete_build(offer.major, offer.installer), Effect.MAY_FAIL)
+        yield Lack(what, packages.for_complete_build(offer.major, offer.installer), Effect.MAY_FAIL, "build")
 
 
 def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
