@@ -9,6 +9,7 @@ from math import isinf
 from typing import Any, Final, TypeVar
 
 from threefold.engine.health.checks import Check, InStatus
+from threefold.engine.health.integrity import Integrity, read_integrity
 from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
@@ -40,6 +41,7 @@ class JobRecords:
     scrub_time: Read[float]
     drills: Read[Drills]
     damage: Read[KnownDamage]
+    integrity: Read[Integrity]
 
     @classmethod
     def in_stores(cls, access: StoreAccess) -> JobRecords:
@@ -49,12 +51,19 @@ class JobRecords:
             partial(read_scrub_time, access),
             partial(read_drills, access),
             partial(read_damage, access.stores, access.keyring),
+            partial(read_integrity, access.stores, access.keyring),
         )
 
     @classmethod
     def cached(cls, facts: SlowFacts) -> JobRecords:
         """Use what a running process has read for its metrics."""
-        return cls(_value_of(facts.snapshots), _value_of(facts.scrub), _value_of(facts.drills), _value_of(facts.damage))
+        return cls(
+            _value_of(facts.snapshots),
+            _value_of(facts.scrub),
+            _value_of(facts.drills),
+            _value_of(facts.damage),
+            _value_of(facts.integrity),
+        )
 
 
 def _value_of(cached: Cached[Any]) -> Read[Any]:

@@ -10,6 +10,7 @@ from math import inf
 from typing import Final, Generic, TypeVar
 
 from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.integrity import Integrity, read_integrity
 from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -27,6 +28,8 @@ from threefold.storage.quorum.upgrade_notice import UpgradeNotice
 
 SHORT_INTERVAL_S: Final = 60.0  # for the slot, for retries, and until the first snapshot
 _IDLE_INTERVALS: Final = 6
+# While idle, the record of lost data gets the five of six reads that the time of the last scrub does not need.
+_INTEGRITY_INTERVALS: Final = _IDLE_INTERVALS / (_IDLE_INTERVALS - 1)
 _GRACE_S: Final = 10.0
 _READ_TIMEOUT_S: Final = 30.0
 _SLOT_QUERY: Final = """
@@ -86,6 +89,7 @@ class SlowFacts:
         self.slot_bytes = Cached[float](clock)
         self._notice = Cached[UpgradeNotice](clock)
         self.scrub = Cached[float](clock)
+        self.integrity = Cached[Integrity](clock)
         self.drills = Cached[Drills](clock)
         self.damage = Cached[KnownDamage](clock)
 
@@ -107,10 +111,21 @@ class SlowFacts:
                 idle_since=idle_since,
             ),
             self._notice.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade)),
-            self.scrub.refresh(lambda: read_scrub_time(access), interval_s),
+            self.scrub.refresh(lambda: read_scrub_time(access), interval_s, idle_since=idle_since),
+            self.integrity.refresh(
+                lambda: read_integrity(access.stores, access.keyring),
+                self._integrity_interval_s(interval_s, idle_since),
+            ),
             self.drills.refresh(lambda: read_drills(access), interval_s),  # a drill's end does not wake the leader
             self.damage.refresh(lambda: read_damage(access.stores, access.keyring), interval_s, idle_since=idle_since),
         )
+
+    def _integrity_interval_s(self, interval_s: float, idle_since: float) -> float:
+        """Return how often the record of lost data is read. The end of a loss should be noticed soon."""
+        record = self.integrity.value
+        if record and any(each.current and not each.found_by for each in record.subjects.values()):
+            return min(interval_s, SHORT_INTERVAL_S)
+        return interval_s if idle_since == inf else _INTEGRITY_INTERVALS * interval_s
 
     def make_due(self) -> None:
         """Let the next refresh read all facts."""

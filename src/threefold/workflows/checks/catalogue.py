@@ -22,6 +22,7 @@ from threefold.workflows.checks import (
     coverage,
     disks,
     expiry,
+    integrity,
     processes,
     receivers,
     store_room,
@@ -129,7 +130,17 @@ def _of_stores(context: Context) -> list[Check]:
 def _of_jobs(context: Context) -> list[Check]:
     alerts = context.settings.alerts
     max_ages_s = {"snapshot": alerts.max_snapshot_age.total_seconds(), "scrub": alerts.max_scrub_age.total_seconds()}
-    return JobChecks(context.records, max_ages_s, schedule_of(context.settings), context.parts.clock).all()
+    return [
+        *JobChecks(context.records, max_ages_s, schedule_of(context.settings), context.parts.clock).all(),
+        Check(
+            "integrity",
+            "the stores have lost data",
+            partial(integrity.check_record, context),
+            integrity.KINDS,
+            every_s=_at_most(_LOCAL_S, context),
+            in_status=InStatus.ALWAYS,
+        ),
+    ]
 
 
 def _of_machine(context: Context) -> list[Check]:

@@ -1,0 +1,18 @@
+"""Checks what scrubs, verifications and snapshots have recorded about lost and damaged objects."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from threefold.kernel.finding import Finding
+from threefold.operations.integrity.findings import integrity_findings
+from threefold.operations.monitoring.job_checks import known
+from threefold.workflows.checks.context import Context
+
+KINDS: Final = ("data-lost", "moments-lost", "scrub-failed", "verify-failed")
+
+
+async def check_record(context: Context) -> list[Finding]:
+    """Return the findings of the stored record. The leader uses the copy that it reads at each refresh."""
+    sets = [each.name for each in context.settings.files]
+    return integrity_findings(await known(context.records.integrity), sets, context.parts.stores)

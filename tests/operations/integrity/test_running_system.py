@@ -1,0 +1,53 @@
+"""Real processes heal what all stores have lost, and `status` and `list` say so."""
+
+import os
+import signal
+
+import pytest
+
+from tests.support.sites.protect_process import site
+from tests.support.storage.files import stored_contents, write_files
+from tests.support.storage.stored_data import flip_bit
+from threefold.assembly.bootstrap.files import set_stores
+from threefold.storage.stores.store import list_keys
+
+pytestmark = [pytest.mark.long, pytest.mark.extra]
+
+
+def losses(status):
+    return {each["id"] for each in status["reasons"] if each["id"].startswith("data-lost")}
+
+
+async def damage_every_pack(here):
+    async with here.parts() as parts:
+        for store in parts.stores.values():
+            for key in await list_keys(store, "packs") | await list_keys(store, "files/packs"):
+                body = await store.read(key)
+                await store.delete([key])
+                await store.create(key, flip_bit(body, len(body) // 2))
+
+
+async def test_packs_that_are_damaged_everywhere_are_sent_again():
+    files = {"scan": os.urandom(3_000_000)}
+    async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
+        write_files(here.home / "uploads", files)
+        here.configure(more='[[files]]\nname = "uploads"\npath = "uploads"\n')
+        await here.protect()
+        agent = here.run("files", "run", log="agent")
+        await agent.wait_for_output("files stored")
+        await here.done("snapshot")
+        await damage_every_pack(here)
+
+        agent.signal(signal.SIGSTOP)
+        try:
+            assert await here.run("store", "scrub", log="scrub").ended() == 1
+            await here.status_when(lambda status: losses(status) == {"data-lost/files/uploads"})
+        finally:
+            agent.signal(signal.SIGCONT)
+        await here.status_when(lambda status: not status["reasons"])
+
+        listed = await here.done("list")
+        assert [bool(each["unusable"]) for each in listed["snapshots"]] == [True, False]
+        assert [each["of"] for each in listed["gone"]] == ["database"]
+        async with here.parts() as parts:
+            assert await stored_contents(set_stores(parts, "uploads")) == files
