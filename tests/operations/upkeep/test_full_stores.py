@@ -97,15 +97,19 @@ async def test_the_protection_resumes_after_a_prune_of_three_full_stores(restart
                 store.min_free = 64 << 20
                 store.start()
             await asyncio.gather(*(store.ready() for store in env.stores.values()))
+            # The table precedes the log, whose trimmed entries would give room back without a prune.
+            noise = "CREATE TABLE noise AS SELECT gen_random_uuid() FROM generate_series(1, 700000)"
+            await env.primary.sql(f"SET LOCAL synchronous_commit = local; {noise}")
+            for statement in ("VACUUM FREEZE noise", "SELECT pg_switch_wal()", "CHECKPOINT"):
+                await env.primary.sql(statement)
             protecting = await env.protect()
-            await env.primary.sql("CREATE TABLE noise AS SELECT gen_random_uuid() FROM generate_series(1, 700000)")
             await env.done("snapshot")
             await env.primary.sql("DROP TABLE noise")
             for _ in range(2):
                 await env.done("snapshot", "--full")
             for store in env.stores.values():
                 room = shutil.disk_usage(store.data).free - store.min_free
-                (store.data.parent / "other data").write_bytes(bytes(room + 4096))
+                (store.data.parent / "other data").write_bytes(bytes(room + (2 << 20)))
 
             async def all_are_full() -> bool:
                 return (await env.done("prune", "--dry-run"))["full"] == list(NAMES)

@@ -1,4 +1,4 @@
-"""`threefold storage serve`: an S3 server for a plain disk. It is one store among others, and imports only the kernel.
+"""`threefold storage serve`: an S3 server for a plain disk. It is one store among others, and reads no object.
 
 Begin with engine.py, which has the operations on objects and the rule that every response reflects only durable state.
 It records each change with journal.py, in the files of journal_file.py, whose format is in journal_format.py and
@@ -12,5 +12,6 @@ aws_chunked.py and checksums.py, and transfer.py writes a large body to its file
 errors and XML. multipart.py and uploads.py handle uploads in parts. The creates that commits wait for can instead
 arrive through frame_stream.py.
 
-serve.py puts these parts together and runs the process, and metrics.py reports its state.
+serve.py puts these parts together and runs the process, and metrics.py reports its state. reserve.py decides what a
+full disk still takes.
 """

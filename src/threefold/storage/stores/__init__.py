@@ -18,7 +18,7 @@ observed store another client when its access key has changed. store_time.py ask
 
 Callers share four helpers. confirm.py resolves an ambiguous create by reading the object back, and reads.py reads a
 verified copy from the fastest store. fan_out.py queries all stores with a deadline, and beacons.py uses that for the
-objects in which processes report their state.
+objects in which processes report their state. reserve.py keeps room for a prune on a store with a quota.
 
 probe.py tests whether a store may vote, and lock_proof.py whether its retention locks hold. After an attack,
 operations/upkeep/hidden uses versions.py and object_version.py to bring back the objects that a versioned bucket hides.

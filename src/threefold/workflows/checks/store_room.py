@@ -33,5 +33,8 @@ def room_finding(store: str, room: Room) -> Finding:
     name = f"{KIND}/{store}"
     if not room.is_low:
         return Finding(name, Severity.OK, f"store {store} has {size(room.free)} free")
-    state = f"has only {size(room.free)} free" if room.free else "is full"
-    return Finding(name, Severity.WARNING, f"store {store} {state}, and holds {size(room.used)}", _REMEDY, _CONSEQUENCE)
+    if room.free:
+        cause = f"store {store} has only {size(room.free)} free, and holds {size(room.used)}"
+        return Finding(name, Severity.WARNING, cause, _REMEDY, _CONSEQUENCE)
+    consequence = "it takes no commits, and no reports of the DRaaS server"
+    return Finding(name, Severity.WARNING, f"store {store} is full", _REMEDY, consequence)
