@@ -99,6 +99,8 @@ async def test_lasting_sessions_leave_postgres_when_it_is_dropped() -> None:
 async def test_the_guard_sees_a_waiting_commit_that_has_locked_its_database() -> None:
     async with _shop("postgres") as (server, dsn), aclosing(await Session.open(dsn, "slot", "guard")) as guard:
         await guard.read()
+        await _as_owner(server, "ALTER DATABASE shop RENAME TO renamed")
+        await guard.read()
         await server.set(synchronous_standby_names="threefold")
         creation = await server.begin_unconfirmed("CREATE DATABASE new")
         assert len((await guard.read()).waiting) == 1

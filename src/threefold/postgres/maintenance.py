@@ -5,7 +5,7 @@ seconds for the sessions to leave, and then fails (CountOtherDBBackends in proca
 sessions of another role. So there are three rules:
 
 1. A session uses the maintenance database ``postgres``. If that refuses the login, it uses ``template1``, and only then
-   the database of the connection string.
+   the database of the connection string. Any that `remember_spares` has named come last.
 2. Outside ``postgres``, a session ends after its question (`may_stay`).
 3. A session that stays includes `IN_THE_WAY` in its regular query, and leaves when that is true (`gives_way`).
 """
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -36,6 +36,12 @@ CASE WHEN EXISTS (SELECT FROM pg_catalog.pg_stat_get_activity(NULL)
                    WHERE state = 'active' AND query ~* '(create|alter|drop)[[:space:]]+database')
      THEN pg_catalog.current_database() IN ({LOCKED_DATABASES}) ELSE false END
 """
+SPARE_DATABASES: Final = """
+ARRAY(SELECT datname::text FROM pg_catalog.pg_database
+       WHERE datallowconn AND NOT datistemplate AND pg_catalog.has_database_privilege(oid, 'CONNECT')
+         AND datname ~ '^[ -~]+$'  -- the encoding of other names is unknown
+       ORDER BY oid LIMIT 3)
+"""
 
 _AVOID_S: Final = 300.0  # each refused login is a line in the server's log
 _LOCKED_AFTER_S: Final = 3.0
@@ -50,6 +56,7 @@ _Place = tuple[str, ...]  # the host, port, role and database of a login
 
 _clock: Final = SystemClock()
 _avoided_until: Final[dict[_Place, float]] = {}
+_spares: Final[dict[_Place, Sequence[str]]] = {}
 _waiting_logins: Final[dict[tuple[asyncio.AbstractEventLoop, _Place], asyncio.Task[_Connection]]] = {}
 
 
@@ -85,6 +92,14 @@ async def connect(conninfo: str, **options: Any) -> _Connection:
     raise errors[named]
 
 
+def remember_spares(conninfo: str, databases: Sequence[str]) -> None:
+    """Let this process's later sessions fall back on these databases, the server's answer to `SPARE_DATABASES`.
+
+    The guard needs that without ``postgres``: a CREATE DATABASE locks template1 for as long as its commit waits.
+    """
+    _spares[_place(conninfo, "")] = databases
+
+
 def may_depend_on_database(error: psycopg.Error) -> bool:
     """Decide whether a login that has failed with ``error`` might succeed in another database of the server."""
     if isinstance(error, DatabaseLocked):
@@ -116,7 +131,8 @@ def _database_of(connection: _Connection) -> str:
 
 def _in_order(conninfo: str) -> list[str]:
     """List the databases to try, with those last that were not usable lately. "" stands for libpq's default."""
-    databases = dict.fromkeys((DATABASE, TEMPLATE, str(conninfo_to_dict(conninfo).get("dbname", ""))))
+    named = str(conninfo_to_dict(conninfo).get("dbname", ""))
+    databases = dict.fromkeys((DATABASE, TEMPLATE, named, *_spares.get(_place(conninfo, ""), ())))
     return sorted(databases, key=lambda database: _is_avoided(conninfo, database))
 
 

@@ -26,16 +26,17 @@ from threefold.postgres.dns import with_addresses
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.messages import WalData
+from threefold.postgres.text_loader import with_text
 
 _TIMEOUT_S: Final = 5.0
 _SENDER_TIMEOUT: Final = "-c wal_sender_timeout=10s"  # a frozen guard must not keep the place of a real standby
 _ORIGIN_SESSION: Final = "origin for threefold"
 _SETUP: Final = "SET search_path = pg_catalog; SET default_transaction_read_only = on"
-_SERVER: Final = """
+_SERVER: Final = f"""
 SELECT (SELECT system_identifier FROM pg_control_system()) AS system, pg_has_role('pg_read_all_stats', 'USAGE') AS sees,
        CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline,
-       extract(epoch FROM pg_postmaster_start_time()) AS started
-"""
+       extract(epoch FROM pg_postmaster_start_time()) AS started, {maintenance.SPARE_DATABASES} AS spares
+"""  # noqa: S608 - only constants
 # The waiting commits are read first. Each has flushed its WAL, so the flush position that is read next covers them all.
 _READING: Final = """
 SELECT ARRAY(SELECT concat_ws(' ', pid, query_start) FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep'
@@ -163,6 +164,7 @@ class Session:
             self._connection = await _connect(self._dsn, application_name=self._name, replication="database")
         await _query(self._connection, _SETUP)
         (identity,) = await _query(self._connection, _SERVER)
+        maintenance.remember_spares(self._dsn, identity.pop("spares"))
         if self._identity and identity != self._identity:
             raise Unavailable("the primary has restarted, or its address now leads to another server")
         self._identity = identity
@@ -267,7 +269,7 @@ async def _connect(dsn: str, **more: str) -> _Connection:
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             conninfo = await with_addresses(checked_conninfo(dsn, **more))
-            return await maintenance.connect(conninfo, row_factory=dict_row, prepare_threshold=None)
+            return with_text(await maintenance.connect(conninfo, row_factory=dict_row, prepare_threshold=None))
     except psycopg.Error as error:
         raise server_errors.of_connection(error) from None
     except TimeoutError:
