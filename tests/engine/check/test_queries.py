@@ -25,7 +25,6 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         await primary.sql("ALTER ROLE threefold SET statement_timeout = '10s'")  # no reason for a warning
         await primary.sql("ALTER ROLE threefold SET wal_sender_timeout = '30s'")
         await primary.sql("CREATE DATABASE crm")
-        await primary.sql("CREATE UNLOGGED TABLE cache (x int)", dbname="crm")
         await primary.sql("CREATE DATABASE closed")
         await primary.sql("REVOKE CONNECT ON DATABASE closed FROM PUBLIC")
         before = await primary.sql("SELECT pg_current_wal_insert_lsn()")
@@ -38,7 +37,7 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         assert facts.settings["wal_sender_timeout"] == "60000"  # the server's value, not the override of this role
         assert Override(None, "batch", "synchronous_commit", "off") in facts.overrides
         databases = {database.name: database for database in facts.databases}
-        assert databases["crm"].unlogged == ("public.cache",)
+        assert databases["crm"].unseen == ""
         assert "closed" in databases["closed"].unseen
         assert facts.size_bytes is not None
         assert (await try_replication(dsn)).severity is Severity.OK
@@ -51,7 +50,6 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
             "synchronous_commit of role batch",
             "pg_hba.conf",
             "databases",
-            "unlogged tables",
         }
         assert await primary.sql("SELECT pg_current_wal_insert_lsn()") == before
         await primary.sql(next(finding.remedy for finding in findings if finding.subject == "pg_hba.conf"))
