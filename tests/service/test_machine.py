@@ -18,8 +18,8 @@ from threefold.kernel.cores import compute_threads
 from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.service.backoff import back_off
 from threefold.setup.home import Home
+from threefold.supervisor.leftovers import refuse_if_running
 from threefold.supervisor.shutdown import names_folder
-from threefold.supervisor.stack import Stack
 from threefold.supervisor.up_lock import hold_up_lock
 
 
@@ -74,7 +74,7 @@ async def test_up_does_not_take_its_own_watcher_for_a_server_of_the_last_boot(tm
         watcher = max(children_of(os.getpid()), key=psutil.Process.create_time)
         await until(lambda: names_folder(watcher.pid, home.folder), "watcher")
         home.note_process("protect", watcher.pid)
-        Stack(home, SystemClock(), print)._refuse_if_running()
+        refuse_if_running(home.folder)
 
 
 @pytest.mark.parametrize(

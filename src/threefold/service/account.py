@@ -10,15 +10,17 @@ import pwd
 import shlex
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.variables_file import read_variables
 from threefold.postgres.binaries import Account
+from threefold.service.roles import Role
 from threefold.service.units import Runtime, Service
 
-_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def find_account(name: str) -> Account | None:
@@ -31,7 +33,7 @@ def find_account(name: str) -> Account | None:
 
 def create_account(runtime: Runtime) -> Account:
     """Create a system user that cannot log in. Raises ThreefoldError."""
-    shell = shutil.which("nologin", path=_PATH) or "/bin/false"
+    shell = shutil.which("nologin", path=SYSTEM_PATH) or "/bin/false"
     options = ["--system", "--user-group", "--home-dir", str(runtime.state_dir), "--shell", shell]
     problem = _failure(["useradd", *options, runtime.user], None)
     account = find_account(runtime.user)
@@ -87,6 +89,18 @@ def run_threefold(runtime: Runtime, account: Account, *arguments: str) -> str:
     return _failure([str(runtime.python), "-P", "-m", "threefold", *arguments], account)
 
 
+def run_trial(services: Sequence[Service], runtime: Runtime, *arguments: str) -> str:
+    """Run trial.py with the user and the variables of the service that protects. Returns why it failed, or ""."""
+    service = next(
+        each for each in services if each.name.startswith((f"threefold-{Role.PROTECT}@", f"threefold-{Role.UP}@"))
+    )
+    variables = {"HOME": str(Path(f"~{runtime.user}").expanduser()), **service.environment}
+    for file in service.environment_files:
+        variables |= read_variables(file)
+    command = [str(runtime.python), "-P", "-m", "threefold.service.trial", *arguments]
+    return _failure(command, find_account(runtime.user), variables)
+
+
 def check_access(services: Sequence[Service], runtime: Runtime, account: Account) -> None:
     """Check that the services' user can read and write the paths that they need.
 
@@ -125,7 +139,7 @@ def _may(account: Account, right: str, path: Path) -> bool:
     return not _failure(["test", right, str(path)], account)
 
 
-def _failure(command: list[str], account: Account | None) -> str:
+def _failure(command: list[str], account: Account | None, variables: Mapping[str, str] | None = None) -> str:
     try:
         done = subprocess.run(
             command,
@@ -134,7 +148,7 @@ def _failure(command: list[str], account: Account | None) -> str:
             errors="replace",
             check=False,
             cwd="/",
-            env={"PATH": _PATH},
+            env={"PATH": SYSTEM_PATH, **(variables or {})},
             **(account.popen() if account else {}),
         )
     except OSError as error:

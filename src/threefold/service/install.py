@@ -142,7 +142,7 @@ async def wait_until_started(units: Sequence[str], clock: Clock) -> None:
             if restarts >= 2 or stable_since - began > _START_TIMEOUT_S:
                 raise ThreefoldError(
                     f"the units are installed, but {unit} {'fails' if restarts > 0 else 'has not started yet'}",
-                    hint=f"systemd keeps trying; the reason is in: journalctl -e -u {unit}",
+                    hint=f"the reason is in: journalctl -e -u {unit}",
                 )
 
 

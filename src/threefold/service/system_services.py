@@ -28,6 +28,7 @@ from threefold.service.system_settings import VARIABLES_FILE, SystemSettings, ch
 from threefold.service.units import STORE_PORT, Schedule, Service
 from threefold.service.watches import wanted_watches
 from threefold.setup.home import Home
+from threefold.storage.stores.environment import EXPECTED_IDENTITY
 from threefold.supervisor.file_agents import agent_names, local_agents, local_paths
 from threefold.supervisor.records_commands import watches
 from threefold.supervisor.schedule import JOBS, Job
@@ -77,8 +78,11 @@ def system_services(
 
 def _reading_variables(service: Service, system: SystemSettings) -> Service:
     file = system.environment_file
-    reads = (*service.reads, file) if system.variables else service.reads
-    return replace(service, environment={**service.environment, VARIABLES_FILE: str(file)}, reads=reads)
+    reads = (*service.reads, file) if system.variables and os.path.lexists(file) else service.reads
+    environment = {**service.environment, VARIABLES_FILE: str(file)}
+    if keys := {name for names in system.identity_variables().values() for name in names if name in system.variables}:
+        environment[EXPECTED_IDENTITY] = " ".join(sorted(keys))
+    return replace(service, environment=environment, reads=reads)
 
 
 def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:

@@ -9,12 +9,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
 from threefold.assembly.settings.system_files import is_crm_only, load_system
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.variables_file import LOADED_FILE, read_variables
+from threefold.storage.stores.environment import IDENTITY
 
 VARIABLES_FILE: Final = "THREEFOLD_VARIABLES_FILE"
 
@@ -49,6 +51,18 @@ class SystemSettings:
             )
         return self.file, *(self.path(Path(name)) for kind, name in references if kind == "file")
 
+    def referenced_variables(self) -> set[str]:
+        """Return the names of all variables that the settings refer to with env:."""
+        return {name for kind, name in _references(self.settings.model_dump()) if kind == "env"}
+
+    def identity_variables(self) -> dict[str, frozenset[str]]:
+        """Return for each store or bucket without a key in the settings the variables that can give it one."""
+        if not isinstance(self.settings, Settings):
+            return {}
+        urls = {each.name: each.url for each in self.settings.store if not each.secret_access_key}
+        urls |= {each.name: each.path for each in self.settings.files if each.is_bucket and not each.secret_access_key}
+        return {name: IDENTITY[urlsplit(url).scheme] for name, url in urls.items()}
+
     def path(self, path: Path) -> Path:
         """The absolute form of a path in the settings. Raises BadInput."""
         if str(path).startswith("~"):
@@ -70,10 +84,13 @@ def read_system(name: str, file: Path) -> SystemSettings:
     return SystemSettings(name, file.absolute(), settings, variables)
 
 
-def read_folder(folder: Path) -> SystemSettings:
-    """Read the settings of a folder of `threefold init`. Its variables are in threefold.env. Raises BadInput."""
+def read_folder(folder: Path, more: Mapping[str, str] | None = None) -> SystemSettings:
+    """Read the settings of a folder of `threefold init`, with the variables of threefold.env and ``more``.
+
+    Raises BadInput.
+    """
     file = folder.resolve() / "threefold.toml"
-    variables = read_variables(file.with_suffix(".env"))
+    variables = read_variables(file.with_suffix(".env")) | dict(more or {})
     with _overrides(variables):
         settings = load(file)
     return SystemSettings(settings.system.name, file, settings, variables, in_folder=True)
@@ -98,7 +115,7 @@ def check_shared_environment(systems: Sequence[SystemSettings]) -> None:
     for system in systems:
         for name, value in system.variables.items():
             other = first.setdefault(name, system)
-            if _is_override(name):
+            if is_override(name):
                 raise BadInput(
                     f"{name} in {system.environment_file} would apply to every system",
                     hint=f"move the setting into {system.file}",
@@ -124,14 +141,15 @@ def _references(value: Any, key: str = "") -> Iterator[tuple[str, str]]:
         yield kind, name
 
 
-def _is_override(name: str) -> bool:
+def is_override(name: str) -> bool:
+    """Decide whether the variable replaces a setting, as THREEFOLD_SYSTEM__MAX_WAIT does."""
     return name.upper().startswith("THREEFOLD_") and "__" in name
 
 
 @contextmanager
 def _overrides(variables: Mapping[str, str]) -> Iterator[None]:
-    before = {name: os.environ.pop(name) for name in list(os.environ) if _is_override(name)}
-    wanted = {name: value for name, value in variables.items() if _is_override(name)}
+    before = {name: os.environ.pop(name) for name in list(os.environ) if is_override(name)}
+    wanted = {name: value for name, value in variables.items() if is_override(name)}
     os.environ.update(wanted)
     try:
         yield

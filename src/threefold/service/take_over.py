@@ -1,20 +1,28 @@
 """Moves the work of a running `threefold up` to the services, while commits continue.
 
-1. The guard, the DRaaS server and the files agent start. The last two wait behind those of `up`.
-2. Each local store stops in `up` and starts as a service, while the other two confirm commits.
-3. `up` ends, and the waiting processes take over.
+1. A trial shows that the services' user and variables open the stores and the primary.
+2. The guard, the DRaaS server and the files agent start. The last two wait behind those of `up`.
+3. Each local store stops in `up` and starts as a service, while the other two confirm commits.
+4. `up` stops its DRaaS server and files agent, and the waiting ones take over.
+5. `up` ends when the primary shows that these confirm.
 
-A failure before the third step leaves `up` running, and the installation can be repeated.
+After a failure, `up` starts again what no service has taken, and the installation can be repeated. An `up` that runs
+its own PostgreSQL has to end before its service starts, so only the trial precedes that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.kernel.clock import Clock
-from threefold.service.install import wait_until_started
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.service.account import run_trial
+from threefold.service.install import Installation, wait_until_started
 from threefold.service.roles import Role
 from threefold.service.systemctl import systemctl, systemd_runs
 from threefold.service.unit_folder import units_of
@@ -41,27 +49,105 @@ def is_up_a_service(folder: Path) -> bool:
     )
 
 
-async def take_over(folder: Path, services: Sequence[Service], clock: Clock, note: Callable[[str], None]) -> list[str]:
+def check_hand_over(folder: Path, plan: Installation) -> None:
+    """Raise Refused if the services could not continue a protection that `up` gives."""
+    if _confirming_servers(folder) and (problem := _trial(folder, plan)):
+        raise Refused(
+            f"the services could not protect as the user {plan.runtime.user}: {problem}",
+            hint="no unit was changed, and `threefold up` keeps running; see docs/reference/services.md#variables",
+        )
+
+
+async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callable[[str], None]) -> list[str]:
     """Return when `up` has ended, with the units that were started. Raises ThreefoldError."""
-    guard = f"threefold-{Role.GUARD}@"
-    started = [each.enabled_unit for each in services if each.bridged or each.name.startswith(guard)]
+    started = [*_units(plan, Role.GUARD), *(each.enabled_unit for each in plan.services if each.bridged)]
     note("starting the services beside `threefold up`")
-    await _start(started, clock)
-    taken: list[str] = []
-    for store in (each for each in services if each.turns and each.disks):
-        name = store.arguments[0]
-        note(f"moving store {name} to its service")
-        taken.append(name)
-        hand_over.request(folder, taken)
-        if not await _has_stopped(folder, name, clock):
-            break  # an `up` of an earlier release: its stores start when it has ended
-        if store.disks[0].is_dir():
-            await _start([store.enabled_unit], clock)
-            started.append(store.enabled_unit)
-    hand_over.request(folder, [*taken, hand_over.UP])
+    try:
+        await _start(started, clock)
+        started += await _move_stores(folder, plan.services, clock, note)
+        started += await _move_protection(folder, plan, started, clock, note)
+    except ThreefoldError as error:
+        raise ThreefoldError(f"{error.message}; `threefold up` keeps running", hint=error.hint) from None
+    hand_over.request(folder, [*hand_over.requested(folder), hand_over.UP])
     await stop_up(folder, clock, note)
     hand_over.clear(folder)
     return started
+
+
+async def _move_stores(
+    folder: Path, services: Sequence[Service], clock: Clock, note: Callable[[str], None]
+) -> list[str]:
+    """Move the local stores to their services, one at a time, and return the started units."""
+    started = []
+    for store in (each for each in services if each.turns and each.disks):
+        name = store.arguments[0]
+        note(f"moving store {name} to its service")
+        async with _taken(folder, [name], [store.enabled_unit], clock):
+            if not await _has_stopped(folder, name, clock):
+                break  # an `up` of an earlier release: its stores start when it has ended
+            if store.disks[0].is_dir():
+                await _start([store.enabled_unit], clock)
+                started.append(store.enabled_unit)
+    return started
+
+
+async def _move_protection(
+    folder: Path, plan: Installation, running: Sequence[str], clock: Clock, note: Callable[[str], None]
+) -> list[str]:
+    """Let the services confirm commits in place of the servers of `up`, and return the further units that started."""
+    units = _units(plan, Role.PROTECT, Role.FILES)
+    standbys = _confirming_servers(folder)
+    if not (units and standbys):
+        return []
+    note("waiting until the services confirm commits")
+    late = [each for each in units if each not in running]  # a spool has one writer
+    async with _taken(folder, list(standbys), units, clock):
+        for name in standbys:
+            if not await _has_stopped(folder, name, clock):
+                return []  # an `up` of an earlier release gives up no server
+        await _start(late, clock)
+        if problem := await asyncio.to_thread(_trial, folder, plan, *standbys.values()):
+            journals = " ".join(f"-u {each}" for each in units)
+            raise ThreefoldError(f"the services do not protect: {problem}", hint=f"see journalctl -e {journals}")
+    return late
+
+
+@asynccontextmanager
+async def _taken(folder: Path, names: Sequence[str], units: Sequence[str], clock: Clock) -> AsyncIterator[None]:
+    """Ask `up` to stop these servers. After an error or Ctrl-C, it runs them again in place of ``units``."""
+    ran = _running(folder).intersection(names)
+    others = [name for name in hand_over.requested(folder) if name not in names]
+    hand_over.request(folder, [*others, *names])
+    try:
+        yield
+    except BaseException:
+        hand_over.request(folder, others)
+        if Role.PROTECT in ran and not await _happens(lambda: ran <= _running(folder), clock):
+            # An `up` of an earlier release takes no server back, so the units keep trying.
+            raise ThreefoldError(
+                f"the hand-over has failed, and `threefold up` has not started {' and '.join(sorted(ran))} again",
+                hint=f"commits may be waiting: run `systemctl stop {' '.join(units)}`, and restart `threefold up`",
+            ) from None
+        systemctl("stop", "--no-block", *units)
+        raise
+
+
+def _confirming_servers(folder: Path) -> dict[str, str]:
+    """Return the standby name of each server of `up` for which commits wait, the DRaaS server first."""
+    names = sorted(_running(folder))
+    agents = {name: f"{APPLICATION_NAME}_{name}" for name in names if name.partition("_")[0] == Role.FILES}
+    return {Role.PROTECT: APPLICATION_NAME, **agents} if Role.PROTECT in names else {}
+
+
+def _units(plan: Installation, *roles: Role) -> list[str]:
+    """Return the installation's units of these roles."""
+    prefixes = tuple(f"threefold-{role}@" for role in roles)
+    return [each.enabled_unit for each in plan.services if each.name.startswith(prefixes)]
+
+
+def _trial(folder: Path, plan: Installation, *standbys: str) -> str:
+    """Run trial.py for the folder, and return why it failed, or ""."""
+    return run_trial(plan.services, plan.runtime, str(folder.absolute() / "threefold.toml"), *standbys)
 
 
 async def _start(units: Sequence[str], clock: Clock) -> None:
@@ -71,8 +157,18 @@ async def _start(units: Sequence[str], clock: Clock) -> None:
 
 
 async def _has_stopped(folder: Path, name: str, clock: Clock) -> bool:
+    return await _happens(lambda: name not in _running(folder), clock)
+
+
+def _running(folder: Path) -> set[str]:
+    """Return the names of the servers that `up` runs."""
+    return {each.name for each in servers(folder)}
+
+
+async def _happens(condition: Callable[[], bool], clock: Clock) -> bool:
+    """Wait for `up` to follow a request, and return whether it has done so in time."""
     deadline = clock.monotonic() + _RELEASE_TIMEOUT_S
-    while any(each.name == name for each in servers(folder)):
+    while not condition():
         if clock.monotonic() > deadline:
             return False
         await clock.sleep(_POLL_S)

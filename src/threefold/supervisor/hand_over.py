@@ -1,7 +1,7 @@
 """Lets `threefold service install` take the servers of a running `threefold up`, one at a time.
 
-The installation writes the names of servers into a file. `up` stops these, and does not start them again. The last name
-is `UP`, which tells `up` that the services continue its work.
+The installation writes the names of servers into a file. `up` stops these, and starts one again only if its name
+leaves the file. The last name is `UP`, which tells `up` that the services continue its work.
 """
 
 from __future__ import annotations

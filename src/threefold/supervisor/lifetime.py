@@ -14,6 +14,7 @@ from threefold.kernel.tasks import cancel_and_wait
 from threefold.setup.home import Home
 from threefold.supervisor import hand_over
 from threefold.supervisor.guard import GuardKeeper
+from threefold.supervisor.processes import Child
 from threefold.supervisor.restarts import RestartCallbacks
 from threefold.supervisor.stack import Stack
 
@@ -61,13 +62,17 @@ async def run_until_stopped(
 
 
 async def _give_up_servers(home: Home, stack: Stack) -> None:
-    """Stop each server that `threefold service install` asks for, until cancelled."""
+    """Stop each server that the installation asks for, and restart one that it gives back, until cancelled."""
     clock = SystemClock()
+    given_up: dict[str, Child] = {}
     while True:
-        for name in hand_over.requested(home.folder):
-            if name in stack.children:
-                await stack.stop_process(name)
-                del stack.children[name]
+        requested = hand_over.requested(home.folder)
+        leaving = {name: child for name, child in stack.children.items() if name in requested}
+        await asyncio.gather(*map(stack.stop_process, leaving))
+        for name in leaving:
+            given_up[name] = stack.children.pop(name)
+        for name in given_up.keys() - set(requested):
+            stack.resume(given_up.pop(name))
         await clock.sleep(_POLL_S)
 
 

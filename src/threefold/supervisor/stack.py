@@ -10,14 +10,12 @@ from __future__ import annotations
 import asyncio
 import shlex
 import signal
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
-
-import psutil
 
 from threefold.assembly.bootstrap.components import agent_lock, open_parts
 from threefold.assembly.bootstrap.crm_plugin import runs_crm
@@ -39,6 +37,7 @@ from threefold.storage.server.serve import create_bucket
 from threefold.supervisor import lost_primary
 from threefold.supervisor.command_output import CommandOutput
 from threefold.supervisor.file_agents import local_agents
+from threefold.supervisor.leftovers import refuse_if_running
 from threefold.supervisor.log_files import limit_logs
 from threefold.supervisor.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
 from threefold.supervisor.primary import LocalPrimary, Place, places_of
@@ -47,13 +46,12 @@ from threefold.supervisor.processes import (
     OnLine,
     accepts_connections,
     refuse_if_in_use,
-    running_pid,
     start,
     wait_until_ready,
 )
 from threefold.supervisor.records_commands import api_database, watches
 from threefold.supervisor.restarts import RestartCallbacks, keep_running, report
-from threefold.supervisor.shutdown import names_folder, switched_agents
+from threefold.supervisor.shutdown import switched_agents
 from threefold.supervisor.watchdog import SLOW_TIMEOUT_S, Watchdog, timeout_of
 from threefold.workflows.offsite_plan import link_of
 
@@ -90,6 +88,7 @@ class Stack:
         self._noted: set[str] = set()  # the processes whose id is in run/
         self._logs_to_files = logs_to_files
         self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
+        self._keepers: dict[str, Callable[[Child], Coroutine[Any, Any, None]]] = {}  # what those tasks run
         self._awaited_paths: list[asyncio.Task[None]] = []
         self._watchdog = Watchdog(clock)
         self._supervision: list[asyncio.Task[None]] = []
@@ -101,7 +100,7 @@ class Stack:
 
         Raises Refused if another `threefold up` runs, or if `check_primary_folder` refuses the folder.
         """
-        self._refuse_if_running()
+        refuse_if_running(self.home.folder)
         if self.home.owns_primary:
             check_primary_folder(self.home.primary)
         stores = [each for each in self.home.local_stores if each.name != but and self.home.has_storage(each.name)]
@@ -349,8 +348,15 @@ class Stack:
             if not self._stopping:
                 reports.warn(text)
 
-        restarts = keep_running(child, again, RestartCallbacks(warn, reports.note), self._clock)
-        self._restarts[name] = asyncio.create_task(restarts)
+        self._keepers[name] = partial(
+            keep_running, start=again, reports=RestartCallbacks(warn, reports.note), clock=self._clock
+        )
+        self.resume(child)
+
+    def resume(self, child: Child) -> None:
+        """Begin the restarts of a server, or continue them after `stop_process`."""
+        self.children[child.name] = child
+        self._restarts[child.name] = asyncio.create_task(self._keepers[child.name](child))
 
     async def start_plan(self) -> None:
         """Start `threefold plan serve` without a console, and return when it listens."""
@@ -480,15 +486,3 @@ class Stack:
             with suppress(OSError):  # no reason to stop the servers
                 if pid is not None and not self.home.pid_file(name).exists():
                     self._note(name, pid)
-
-    def _refuse_if_running(self) -> None:
-        # After a reboot, an old id may belong to this command, its shell or its watcher, which all name the folder.
-        this = psutil.Process()
-        own = {each.pid for each in (this, *this.parents(), *this.children())} | {each.id for each in this.threads()}
-        for file in sorted(self.home.pid_file("x").parent.glob("*.pid")):
-            pid = running_pid(file)
-            if pid is not None and pid not in own and names_folder(pid, self.home.folder):
-                raise Refused(
-                    f"{file.stem} of {self.home.folder} is already running, as process {pid}",
-                    hint=f"threefold down {shlex.quote(str(self.home.folder))}",
-                )

@@ -18,6 +18,8 @@ from threefold.cli.shared.find_settings import NAME, system_files
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.service.folder_services import user_for
 from threefold.service.roles import Role
+from threefold.service.shell_variables import keep_variables, key_warnings, missing_variables
+from threefold.service.sudo import become_root
 from threefold.service.system_services import is_of_plain_init, system_services
 from threefold.service.system_settings import SystemSettings, read_folder
 from threefold.service.take_over import up_runs
@@ -49,7 +51,11 @@ def folder_named(text: str) -> Path | str:
 
 def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -> None:
     """Install the systemd services for a folder of `threefold init`. Raises BadInput or Refused."""
-    system = read_folder(folder)
+    if not (given.dry_run or given.unit_dir or os.geteuid() == 0):
+        with suppress(ThreefoldError):  # root reports it, or has the missing right
+            _with_shell_variables(folder, given)  # sudo does not pass them on
+        become_root()
+    system = _with_shell_variables(folder, given)
     assert isinstance(system.settings, Settings)  # noqa: S101 - `read_folder` reads no other kind
     home = Home(folder, system.settings)
     refuse_name_of_another(system, given.unit_dir or SYSTEM_UNITS)
@@ -58,9 +64,24 @@ def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -
     here = local_agents(home.settings, [agent] if agent else [])
     for name in (each for each in agent_names(home.settings) if each not in here and not roles):
         given.output.warn(f"the files agent {name} gets no service here. If its files are on this host: --agent {name}")
+    for warning in key_warnings(system):
+        given.output.warn(warning)
     obsolete = _obsolete_units(home, given.unit_dir or SYSTEM_UNITS)
     check = _next_command(home, given)
     install_services(services, given, check=check, user=user_for(home), of_up=of_up, obsolete=obsolete)
+
+
+def _with_shell_variables(folder: Path, given: InstallOptions) -> SystemSettings:
+    """Keep the variables that the services need from the shell, and return the settings as they will read them."""
+    missing = missing_variables(folder)
+    system = read_folder(folder, missing)
+    assert isinstance(system.settings, Settings)  # noqa: S101 - `read_folder` reads no other kind
+    if missing and not given.dry_run:
+        keep_variables(system.environment_file, missing, given.user or user_for(Home(folder, system.settings)))
+    if missing:
+        verb = "would keep" if given.dry_run else "kept"
+        given.output.note(f"{verb} for the services, in {system.environment_file}: {', '.join(sorted(missing))}")
+    return system
 
 
 def _obsolete_units(home: Home, unit_dir: Path) -> list[str]:

@@ -19,7 +19,7 @@ from threefold.service import install
 from threefold.service.account import run_threefold
 from threefold.service.install import Installation
 from threefold.service.systemctl import systemd_runs
-from threefold.service.take_over import take_over
+from threefold.service.take_over import check_hand_over, take_over
 from threefold.service.unit_folder import SYSTEM_UNITS
 from threefold.service.units import Runtime, Service
 
@@ -49,7 +49,10 @@ def install_services(
         lines = [*texts, *_summary(plan, "would create", "would remove"), "Nothing was changed."]
     elif given.unit_dir:
         install.write_units(plan)
-        lines = [*_summary(plan, "to create:", "to remove:"), f"Only the files in {plan.folder} were written."]
+        lines = [
+            *_summary(plan, "to create:", "to remove:"),
+            f"The units were written to {plan.folder}, and are not installed.",
+        ]
     else:
         started = _install(plan, output, first, of_up, start=not given.no_start)
         end = f"The services run as {runtime.user}, and start at each boot. Next:\n  {check}"
@@ -72,6 +75,8 @@ def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Pa
     account = install.prepare_host(plan)
     if first and (problem := run_threefold(plan.runtime, account, *first)):
         raise BadInput(f"cannot create the bucket: {problem}", hint="--bucket is for the first installation only")
+    if of_up and start and systemd_runs():
+        check_hand_over(of_up, plan)
     install.write_units(plan)
     if start and not systemd_runs():
         output.warn("systemd is not running: the services are enabled, but not started")
@@ -84,7 +89,7 @@ def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Pa
 
 async def _start(plan: Installation, of_up: Path | None, output: Output) -> None:
     clock = SystemClock()
-    running = await take_over(of_up, plan.services, clock, output.note) if of_up else []
+    running = await take_over(of_up, plan, clock, output.note) if of_up else []
     await install.start(plan, running, clock, output.note)
     output.note("waiting for the services to start")
     await install.wait_until_started([each.enabled_unit for each in plan.services], clock)

@@ -58,8 +58,9 @@ class InstallOptions(UnitOptions, work="run:install"):
 
     By default the services are the DRaaS server, the guard, the console, timers for snapshot, prune, scrub and drill,
     and what the settings describe: the files agent if the files are on this host, local stores, a warm standby, a
-    managed source, the CRM, the plan. Variables for env: secrets come from DIR/threefold.env or
-    /etc/threefold/NAME.env. A second run restarts only the services whose units changed.
+    managed source, the CRM, the plan. Keys, proxies and PATH from the shell of `up` are kept in DIR/threefold.env; a
+    system NAME has its variables in /etc/threefold/NAME.env. A second run restarts only the services whose units
+    changed.
 
     [bold]Examples:[/]
 

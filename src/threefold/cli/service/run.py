@@ -40,8 +40,6 @@ def install(given: InstallOptions) -> None:
         )
     named = given.name and folder_named(given.name)
     if isinstance(named, Path):
-        if not (given.dry_run or given.unit_dir):
-            become_root()
         install_folder(named, roles, given)
         return
     if named is None:

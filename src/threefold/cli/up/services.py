@@ -11,7 +11,7 @@ from rich.markup import escape
 
 from threefold.cli.shared.output import Output
 from threefold.cli.up.question import answer_to, may_ask
-from threefold.kernel.child_process import start_child
+from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.service.sudo import as_root
@@ -35,7 +35,7 @@ def missing_lines(items: Sequence[SetupItem]) -> Iterator[str]:
 
 
 class Installer:
-    """Runs `threefold service install` beside `up`. That command ends `up` when the services are ready for it."""
+    """Runs `threefold service install` beside `up`. That command ends `up` when the services protect."""
 
     def __init__(self, home: Home, output: Output, *, requested: bool) -> None:
         """Prepare `threefold service install` for the folder. ``requested`` says that --service was given."""
@@ -54,7 +54,8 @@ class Installer:
             self._output.warn("--service needs systemd, which does not run here, so `threefold up` keeps running")
             return
         try:
-            self._process = start_child(as_root(self._arguments))  # it outlives the event loop
+            as_root(self._arguments)  # raises unless the command can become root, after it has kept our variables
+            self._process = start_child(python_command("threefold", *self._arguments, flags=["-P"]))
         except (ThreefoldError, OSError) as error:
             self._output.warn(with_hint(error))
             return
