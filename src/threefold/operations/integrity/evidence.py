@@ -1,4 +1,4 @@
-"""Takes from the report of a scrub or a verification what the record of lost data needs. Pure."""
+"""Takes from the report of a scrub or a verification what the record of lost data needs."""
 
 from __future__ import annotations
 

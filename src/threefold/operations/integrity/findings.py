@@ -1,4 +1,4 @@
-"""Turns the record of lost data into findings. Pure."""
+"""Turns the record of lost data into findings."""
 
 from __future__ import annotations
 
