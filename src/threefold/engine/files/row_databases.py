@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import psycopg
+
 from threefold.engine.files.references import Connection
 from threefold.engine.files.row_findings import RowSource
 from threefold.engine.files.row_queries import names_in
@@ -30,7 +32,9 @@ WHERE relname = ANY(%s) AND relkind IN ('r', 'p', 'v', 'm')
 
 async def has_tables(connection: Connection, query: str) -> bool:
     """Decide whether the connection's database has a table that the query reads. Raises psycopg.Error."""
-    return bool((await connection.execute(_TABLES, [_possible_tables(query)])).rowcount)
+    cursor = psycopg.AsyncCursor(connection)  # the cursors of an undo's connection take other placeholders
+    await cursor.execute(_TABLES, [_possible_tables(query)])
+    return bool(cursor.rowcount)
 
 
 async def databases_of(dsn: str, rows: RowSource) -> list[str]:

@@ -154,7 +154,7 @@ class _Search:
                     return (
                         f"keep the [[files]] table {name}, and add a copy of it with "
                         f"name = {quoted(self._free_name(f'{files.name}s'))}, path = {quoted(str(path.parent))}, "
-                        f"database = {quoted(EVERY_DATABASE)} and exclude = [{exclude}]"
+                        f"database = {quoted(EVERY_DATABASE)} and exclude = [{exclude}], then restart Threefold"
                     )
         return ""
 
