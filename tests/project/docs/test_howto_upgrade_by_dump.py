@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 
 import pytest
 
@@ -43,6 +44,8 @@ exec env LC_ALL=C.UTF-8 PG_CLUSTER_CONF_ROOT={home}/clusters PGSYSCONFDIR={home}
 async def test_pg_upgradecluster_ends_and_the_new_cluster_is_protected() -> None:
     if os.geteuid() != 0 or not shutil.which("pg_upgradecluster"):
         pytest.skip("needs root and Debian's postgresql-common")
+    if subprocess.run(["unshare", "--mount", "true"], check=False).returncode:
+        pytest.skip("cannot mount a tmpfs in a namespace of its own")
     port, recovered = free_port(), free_port()
     async with terminal(PGPASSWORD=PASSWORD) as shell:
         debian, home = _private_debian(shell), shell.home
