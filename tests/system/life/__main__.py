@@ -24,6 +24,7 @@ def _options() -> argparse.Namespace:
     add("--seed", type=int, nargs="+", default=[random.SystemRandom().randrange(10**6)], help="of the first life")
     add("--count", type=int, default=1, help="of lives from each seed on")
     add("--disasters", type=int, default=2, help="in each life, at least")
+    add("--changes", type=int, default=2, help="of the running system in each life, such as new keys")
     add("--steps", type=parse, action="append", help="play these, such as 'begin a; off a'; can be repeated")
     add("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="lives at a time")
     add("--commit", default="", help="test the product of this commit instead of the working tree")
@@ -56,7 +57,7 @@ def _passes(given: argparse.Namespace, software: Software, name: str, steps: lis
 def main() -> int:
     given = _options()
     seeds = [first + offset for first in given.seed for offset in range(given.count)]
-    lives = {f"seed {seed}": generate(seed, given.disasters) for seed in seeds}
+    lives = {f"seed {seed}": generate(seed, given.disasters, given.changes) for seed in seeds}
     if given.steps:
         lives = {f"life {number}": steps for number, steps in enumerate(given.steps, 1)}
     if given.plan:

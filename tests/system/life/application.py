@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import random
 import select
 import time
 from collections.abc import Mapping
+from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -13,10 +15,13 @@ import psycopg
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.postgres.other_locale import LOGINS
-from tests.support.waiting import Failed, Polls
+from tests.support.waiting import HANG_S, Failed, Polls
 from tests.system.life.history import Content, History, Point
 from tests.system.life.machine import Machine
 
+LARGE = "large-"  # the file of a document whose name begins so is stored in a pack
+_LARGE_BYTES = 3_000_000
+_OWNER = "shop_owner"
 _SCHEMA = f"""
 CREATE TABLE commits (number int PRIMARY KEY);
 CREATE TABLE documents (name text PRIMARY KEY, text text);
@@ -56,14 +61,16 @@ class Commit:
 
 
 class Application:
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, database: str) -> None:
+        self.database = database
         self.machine = machine
         self.uploads: Path = machine.disk / "uploads"
         self.history = History(machine.name, [])
         self.commits: list[Commit] = []
 
-    def connect(self) -> psycopg.Connection[Any]:
-        login = {"user": SUPERUSER, "password": PASSWORD, "dbname": "postgres", "options": "-c enable_seqscan=off"}
+    def connect(self, database: str = "", user: str = SUPERUSER) -> psycopg.Connection[Any]:
+        database = database or self.database
+        login = {"user": user, "password": PASSWORD, "dbname": database, "options": "-c enable_seqscan=off"}
         reason = [""]
         for _ in Polls(f"database at {self.machine.name}", output=lambda: reason[0], every=0.5):
             try:
@@ -80,7 +87,18 @@ class Application:
                 cursor = connection.execute(statement)
             return cursor.fetchall() if cursor.description else []
 
+    def as_owner(self, statement: str, within: float = HANG_S) -> None:
+        """Runs a statement about whole databases with a role that is no superuser."""
+        with closing(self.connect("postgres", _OWNER)) as connection:
+            connection.pgconn.send_query(statement.encode())
+            if not Commit(0, Point(Content()), connection, time.monotonic()).returns(within):
+                raise Failed(f"{statement} fails, or takes more than {within} s; see the log of postgres")
+
     def install(self, archived_files: int) -> None:
+        if self.database != "postgres":
+            with self.connect("postgres") as connection:
+                connection.execute(f"CREATE ROLE {_OWNER} LOGIN CREATEDB PASSWORD '{PASSWORD}'")
+            self.as_owner(f"CREATE DATABASE {self.database}")
         documents = {f"first-{number}": "first" for number in range(6)}
         self.sql(_SCHEMA, *(f"INSERT INTO documents VALUES {each}" for each in documents.items()))
         files = documents | {f"archive-{number}": f"archived {number}" for number in range(archived_files)}
@@ -94,7 +112,8 @@ class Application:
             if text is None:
                 (self.uploads / name).unlink()
             else:
-                (self.uploads / name).write_text(text)
+                (self.uploads / name).parent.mkdir(parents=True, exist_ok=True)
+                (self.uploads / name).write_bytes(_file_of(name, text))
         content = self.history.content
         self.history.points.append(Point(replace(content, files=_changed(content.files, changes))))
 
@@ -122,7 +141,15 @@ class Application:
         with self.connect() as connection:
             commits = frozenset(number for (number,) in connection.execute("SELECT number FROM commits"))
             rows = dict(connection.execute("SELECT name, text FROM documents").fetchall())
-        return Content(commits, rows, {path.name: path.read_text() for path in self.uploads.glob("[!.]*")})
+        paths = [*self.uploads.glob("[!.]*"), *self.uploads.glob("[!.]*/**/[!.]*")]
+        files = {str(path.relative_to(self.uploads)): _text_of(path) for path in paths if path.is_file()}
+        return Content(commits, rows, files)
+
+    def use_unlogged_tables(self) -> None:
+        """Inserts a row into each unlogged table, and dumps a database that has one. Raises Failed."""
+        for (table,) in self.sql("SELECT relname FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r'"):
+            login = f"-h 127.0.0.1 -U {SUPERUSER} -d {self.database}"
+            self.machine.shell(f"pg_dump {login} >/dev/null; psql {login} -c 'INSERT INTO {table} DEFAULT VALUES'")
 
     def missed_logins(self) -> int:
         """Counts the users that a lookup through the index does not find."""
@@ -132,6 +159,18 @@ class Application:
         for commit in self.commits:
             commit.returns(0)
             commit.connection.close()
+
+
+def _file_of(name: str, text: str) -> bytes:
+    """Returns the content of a document's file: its text, and in a large one noise that depends on the text."""
+    noise = b"\n" + random.Random(text).randbytes(_LARGE_BYTES) if name.startswith(LARGE) else b""
+    return text.encode() + noise
+
+
+def _text_of(path: Path) -> str:
+    content = path.read_bytes()
+    text = content.partition(b"\n")[0].decode(errors="replace")
+    return text if content == _file_of(path.name, text) else f"a corrupt {text:.20}"
 
 
 def _changed(texts: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:

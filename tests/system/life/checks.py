@@ -13,6 +13,7 @@ from tests.system.life.history import Moment
 from tests.system.life.situation import Role
 from tests.system.life.steps import Step
 from tests.system.life.world import MAX_WAIT_S, Site, World
+from threefold.storage.kinds import unknown_keys
 
 _GUARD_ACTS_S = MAX_WAIT_S + 5  # the manual's bound
 _WITHOUT_CLIENTS = {Role.UNFINISHED, Role.STANDBY}
@@ -35,6 +36,14 @@ def waiting_commits(world: World) -> None:
         if returned := [commit.number for commit in site.forbidden if commit.returns(0)]:
             world.fault("one history", f"{site.name} is replaced, but has confirmed the commits {returned}")
             site.forbidden.clear()
+
+
+def stored_kinds(world: World) -> None:
+    """Checks that the table of kinds has every key in the stores, so that the upkeep overlooks no object."""
+    for name in set(world.situation.stores) - {world.situation.lost_store}:
+        keys = world.stores.keys(name)
+        if unknown := unknown_keys(keys):
+            world.fault("kinds", f"the table lacks {len(unknown)} of {len(keys)} keys on {name}, such as {unknown[:5]}")
 
 
 def save(world: World, site: Site, name: str = "", *, delete: bool = False) -> Commit:

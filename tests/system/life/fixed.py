@@ -31,4 +31,8 @@ EXTRA = {
     """,
     "old-site-after-fail-over": "begin a; off a; recover b; protect b; failover c; boot a; take_over a",
     "two-sites": "begin a forever; begin_recovery c; failover b; boot a; failback a; destroy a; recover c; protect c",
+    "stores-change": "begin a; rotate_keys a; overwrite a; fill_stores a",
+    "packs-are-lost": "begin a; lose_packs a; destroy a; recover b; protect b; prune b; scrub b",
+    "application-changes": "begin a; add_folder a; save_often a; copy_database a; add_unlogged a; add_database a",
+    "machine-changes": "begin a; break_alerts a; jump_clock a; fill_disk a",
 }

@@ -20,11 +20,15 @@ import sys
 import threading
 import time
 import traceback
+from datetime import UTC, datetime, timedelta
 from importlib import import_module
+from pathlib import Path
 from pkgutil import walk_packages
-from typing import NoReturn
+from typing import Any, NoReturn
 
+CLOCK_AHEAD = Path("/run/clock-ahead")  # seconds; each machine has its own /run
 _FIRST_SPARE_FILE = 512
+_utime = os.utime
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -63,8 +67,24 @@ def _import_build() -> None:
         import_module(name)
     import_module("threefold.kernel.version").version()  # asks git once
     import_module("tests.support.key_derivation").install()
+    import_module("threefold.kernel.clock").SystemClock.now = staticmethod(_machine_time)
+    os.utime = _utime_on_machine
+    os.supports_follow_symlinks.add(os.utime)  # shutil asks
     gc.freeze()  # otherwise the first full collection in each process copies all memory pages
     gc.enable()
+
+
+def _machine_time() -> datetime:
+    """Returns the time on this process's machine. No namespace has a wall clock of its own."""
+    ahead_s = float(CLOCK_AHEAD.read_text()) if CLOCK_AHEAD.exists() else 0
+    return datetime.now(UTC) + timedelta(seconds=ahead_s)
+
+
+def _utime_on_machine(path: Any, times: tuple[float, float] | None = None, **options: Any) -> None:
+    """Touches a file with the machine's time, because the guard shows in that way that it is alive."""
+    if times is None and "ns" not in options and CLOCK_AHEAD.exists():
+        times = (_machine_time().timestamp(),) * 2
+    _utime(path, times, **options)
 
 
 def _answer(caller: socket.socket) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterator
 from string import ascii_lowercase
 
 from tests.system.life.situation import Role, Situation
-from tests.system.life.steps import Step
+from tests.system.life.steps import CHANGES, Step
 
 # How often a verb is chosen when it is possible. A verb that is seldom possible has a large weight.
 WEIGHTS = {
@@ -24,7 +25,8 @@ _SEQUELS = {
 _MAX_RUNNING = 3
 
 
-def generate(seed: int, disasters: int = 2) -> list[Step]:
+def generate(seed: int, disasters: int = 2, changes: int = 0) -> list[Step]:
+    """The ``changes`` are added last, so that a seed has the same other steps with and without them."""
     life = _Life(random.Random(seed))
     life.add("begin", "a", *life.some(archive=0.25, forever=0.15, released=0.2))
     while life.situation.disasters < disasters:
@@ -33,7 +35,19 @@ def generate(seed: int, disasters: int = 2) -> list[Step]:
             life.disaster()
     life.add("upgrade", life.situation.production)
     life.everyday()
+    for verb in life.chance.sample(CHANGES, changes):
+        if places := list(_places_for(verb, life.steps)):
+            life.steps.insert(*life.chance.choice(places))
     return life.steps
+
+
+def _places_for(verb: str, steps: list[Step]) -> Iterator[tuple[int, Step]]:
+    """Yields each position at which production can take a step with this verb, and that step."""
+    situation = Situation()
+    for position, step in enumerate(steps, 1):
+        situation.apply(step)
+        if situation.allows(change := Step(verb, situation.production)):
+            yield position, change
 
 
 class _Life:

@@ -14,6 +14,7 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ import psutil
 from tests.support.key_derivation import RUN_FOLDER
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.waiting import HANG_S, Failed, Polls, midday_zone
+from tests.system.life.fork_server import CLOCK_AHEAD
 from tests.system.life.software import Software
 
 DISK = "/media"  # where a machine sees its disk
@@ -132,11 +134,20 @@ class Machine:
         if self._switch is not None and self._power is not None:
             self._switch._ip(f"link set {self._line} {'up' if connected else 'down'}")
 
-    def threefold(self, words: str, **variables: str) -> Command:
+    def threefold(self, words: str, module: str = "threefold", **variables: str) -> Command:
         """Starts a command with ``--json``, in the folder of the disk."""
         arguments = shlex.split(words)
-        command = [self.software.python(self.commit), "-m", "threefold", *arguments, "--json"]
+        command = [self.software.python(self.commit), "-m", module, *arguments, "--json"]
         return self._start(arguments[0], command, {"LIFE_MACHINE": str(self._first_pid), **variables})
+
+    def shell(self, script: str) -> None:
+        """Runs commands as root, in the folder of the disk. Raises Failed if one fails."""
+        enter = ["nsenter", f"--target={self._first_pid}", "--all"]
+        self._start("shell", [*enter, "sh", "-ec", f"cd {DISK}; {script}"], {}).result()
+
+    def set_clock(self, *, ahead: timedelta) -> None:
+        """Sets the clock of Threefold's own code. PostgreSQL and the libraries keep the right one."""
+        self.shell(f"echo {ahead.total_seconds()} >{CLOCK_AHEAD}.new; mv {CLOCK_AHEAD}.new {CLOCK_AHEAD}")
 
     def start_postgres(self, data: str = "data") -> None:
         user = self.software.account

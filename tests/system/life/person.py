@@ -10,12 +10,13 @@ from dataclasses import replace
 
 from tests.support.postgres.cluster import SUPERUSER
 from tests.support.waiting import delay_thread
-from tests.system.life import checks, recovery, store_steps, switch_steps
+from tests.system.life import checks, findings, recovery, store_steps, switch_steps
+from tests.system.life.changes import at_stores, in_application, on_machine
 from tests.system.life.history import Point, Recovered, faults_of
 from tests.system.life.machine import DISK, Command, copy_folder
 from tests.system.life.situation import Role
 from tests.system.life.software import SLOT_LIMIT_MB
-from tests.system.life.steps import Step
+from tests.system.life.steps import CHANGES, Step
 from tests.system.life.world import MAX_WAIT_S, RESULT, UP, Site, World
 
 _UP_AS_ADMIN = f"{UP} --admin {SUPERUSER}"
@@ -37,6 +38,8 @@ class Person:
         if step.verb.endswith("_store"):
             getattr(store_steps, step.verb)(world, step.subject)
             world.situation.apply(step)
+        elif step.verb in CHANGES:
+            self._change()
         else:
             world.situation.apply(step)
             getattr(self, step.verb)(world.site(step.subject))
@@ -55,7 +58,7 @@ class Person:
         site.machine.power_on()
         site.machine.start_postgres()
         site.application.install(_ARCHIVED_FILES if step.has("archive") else 20)
-        database = f"postgresql://{SUPERUSER}@127.0.0.1:5432/postgres"
+        database = f"postgresql://{SUPERUSER}@127.0.0.1:5432/{world.database}"
         wait = "forever" if step.has("forever") else f"{MAX_WAIT_S}s"
         world.init(site, f"--database {database} --name shop --files uploads={DISK}/uploads --max-wait {wait}")
         site.configure("retention", pitr="1s", daily=0, weekly=0, monthly=0, grace="0s")
@@ -91,11 +94,14 @@ class Person:
         for job in ("snapshot", "snapshot", "prune", "prune"):
             self._run_job(site, job)
         if self._before.sites[site.name].role in {Role.PRODUCTION, Role.RIVAL}:
-            for moment in self._world.moments:
-                moment.expired = True
+            self._world.expire_moments()
+            self._world.lacks_packs = False
 
     def scrub(self, site: Site) -> None:
-        self._run_job(site, "store scrub")
+        """A scrub may fail for as long as the stores keep moments whose packs are lost."""
+        command = site.threefold("store scrub")
+        if command.code() and not (self._world.lacks_packs and command.last("result")):
+            raise command.failure()
 
     def drill(self, site: Site) -> None:
         self._run_job(site, "drill run")
@@ -285,6 +291,13 @@ class Person:
                 world.stores.stop(name)
                 world.stores.start(name)
         site.restart_up()
+
+    def _change(self) -> None:
+        world, verb = self._world, self._step.verb
+        self._until_protected()
+        world.known_findings = findings.current(world.production)
+        (module,) = (each for each in (at_stores, in_application, on_machine) if hasattr(each, verb))
+        getattr(module, verb)(world, world.production)
 
     def _until_protected(self) -> None:
         if self._before.healthy and not self._world.production.protected:

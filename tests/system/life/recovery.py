@@ -105,4 +105,5 @@ def inspect(world: World, moment: Moment, check: str, options: str = "") -> None
     if not site.settings.exists():
         prepare(world, site)
     judge(world, site, attempt(world, site, f"{BY_THE_SHEET} {options}", moment), moment, check)
+    site.application.use_unlogged_tables()
     erase(site)

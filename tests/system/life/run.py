@@ -44,7 +44,7 @@ def play(steps: list[Step], software: Software, margin_s: float, passed_over: fr
     The life goes on after a fault of the checks in ``passed_over``, to show what follows from it.
     """
     assert possible(steps) == steps, f"only these steps are possible: {written(possible(steps))}"
-    world = World(folder("tf-life-"), software, software.empty_database(steps), margin_s)
+    world = World(folder("tf-life-"), software, steps, margin_s)
     taken: list[Step] = []
     try:
         for step in steps:
@@ -59,6 +59,7 @@ def play(steps: list[Step], software: Software, margin_s: float, passed_over: fr
             for name in world.situation.sites:
                 world.sites[name].power_off()
             recovery.inspect(world, world.latest, "recovery")
+            checks.stored_kinds(world)
     except Failed as error:
         checks.waiting_commits(world)
         world.fault(f"step {taken[-1].verb}", str(error))

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from tests.system.life.steps import Step
+from tests.system.life.steps import CHANGES, Step
 
 
 class Role(Enum):
@@ -100,7 +100,9 @@ class Situation:
         is_decided = site.role not in {Role.CANDIDATE, Role.RIVAL}
         is_contested = is_production and bool(self.having(Role.RIVAL))
         can_replace = is_beside or is_contested
+        can_change = leads and not (self.released or self.lost_store or self._paired or site.lacks_files)
         return {
+            **dict.fromkeys(CHANGES, can_change),
             "work": site.running and site.role not in {Role.REPLACED, Role.STALE} and (self.limited or leads),
             "damage": leads and not site.lacks_files,
             "idle": site.running,

@@ -13,18 +13,19 @@ from tests.system.life.generator import WEIGHTS, generate
 from tests.system.life.history import Content, History, Moment, Point, Recovered, faults_of
 from tests.system.life.run import shrink
 from tests.system.life.situation import possible
-from tests.system.life.steps import parse, written
+from tests.system.life.steps import CHANGES, parse, written
 
-_VERBS = {*WEIGHTS, "begin", "destroy", "idle", "protect", "rehearse"}
+_VERBS = {*WEIGHTS, *CHANGES, "begin", "destroy", "idle", "protect", "rehearse"}
 _FIRST = Content(frozenset({1}), {"old": "1"}, {"old": "1"})
 _PROMISED = Content(frozenset({1, 2}), {"offer": "2"}, {"offer": "2"})
 _UNPROTECTED = Content(frozenset({1, 2, 3}), {"offer": "3"}, {"offer": "3"})
 
 
 def test_random_lives_are_repeatable_and_have_two_disasters_and_every_kind_of_step() -> None:
-    lives = [generate(seed) for seed in range(100)]
+    lives = [generate(seed, changes=2) for seed in range(100)]
     for seed, steps in enumerate(lives):
-        assert steps == generate(seed) == possible(parse(written(steps)))
+        assert steps == generate(seed, changes=2) == possible(parse(written(steps)))
+        assert [step for step in steps if step.verb not in CHANGES] == generate(seed)
         assert sum(step.verb in {"protect", "failover"} for step in steps) >= 2
     assert {step.verb for steps in lives for step in steps} == _VERBS
 

@@ -5,10 +5,14 @@ from __future__ import annotations
 import itertools
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+import boto3
+from botocore.config import Config
 
 from tests.support.waiting import HANG_S, Failed, delay_thread
 from tests.system.life.application import Application, Commit
@@ -16,12 +20,12 @@ from tests.system.life.history import History, Moment
 from tests.system.life.machine import DISK, Command, Machine
 from tests.system.life.situation import Situation
 from tests.system.life.software import RELEASED, Software
+from tests.system.life.steps import Step
 
 MAX_WAIT_S = 5
 RESULT = '{"type": "result"'
 UP = f"up {DISK}/dr"
-_KEY = "life"
-_SECRET = "secret-of-the-stores-0123456789"
+_PREFIX = "t/shop/"
 _PASSPHRASE = "the passphrase of the test of a whole life"
 
 
@@ -39,16 +43,25 @@ class Stores:
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self._servers: dict[str, Command] = {}
+        self.valid_keys = ["life"]  # a server accepts those that are valid at its start
+
+    @property
+    def key(self) -> str:
+        return self.valid_keys[-1]
+
+    @property
+    def secret(self) -> str:
+        return _secret_of(self.key)
 
     def address(self, name: str) -> str:
         return f"{self.machine.address}:{9000 + int(name[1:])}"
 
-    def start(self, name: str) -> None:
-        self._servers[name] = server = self.machine.threefold(
-            f"storage serve --data {name} --listen {self.address(name)} --bucket shop-dr --allow-http",
-            THREEFOLD_STORAGE_ACCESS_KEY_ID=_KEY,
-            THREEFOLD_STORAGE_SECRET_ACCESS_KEY=_SECRET,
-        )
+    def start(self, name: str, options: str = "", module: str = "threefold") -> None:
+        credentials = self.machine.disk / f"{name}.keys"
+        credentials.touch(0o600)
+        credentials.write_text("".join(f"{key} {_secret_of(key)}\n" for key in self.valid_keys))
+        words = f"storage serve --data {name} --listen {self.address(name)} --bucket shop-dr --allow-http"
+        self._servers[name] = server = self.machine.threefold(f"{words} --credentials {name}.keys {options}", module)
         if not server.prints(RESULT):
             raise server.failure()
 
@@ -56,15 +69,38 @@ class Stores:
         self._servers[name].process.terminate()
         self._servers[name].code()
 
+    def keys(self, name: str) -> set[str]:
+        """Lists the keys of a store's objects, without the system's prefix."""
+        with self._client(name) as client:
+            pages = client.get_paginator("list_objects_v2").paginate(Bucket="shop-dr")
+            return {each["Key"].removeprefix(_PREFIX) for page in pages for each in page.get("Contents", ())}
+
+    def delete(self, name: str, keys: list[str]) -> None:
+        with self._client(name) as client:
+            for key in keys:
+                client.delete_object(Bucket="shop-dr", Key=_PREFIX + key)
+
+    @contextmanager
+    def _client(self, name: str) -> Iterator[Any]:
+        """Opens a client that connects from the calling thread, which alone is in the stores' network."""
+        session = boto3.Session(self.key, self.secret, region_name="us-east-1")
+        client = session.client("s3", endpoint_url=f"http://{self.address(name)}", config=Config(proxies={}))
+        with self.machine.network(), closing(client):
+            yield client
+
+
+def _secret_of(key: str) -> str:
+    return f"secret-of-{key}-0123456789"
+
 
 class Site:
     """A machine with the application. At a boot, it starts PostgreSQL, unless an agent does, and its ``services``."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, database: str) -> None:
         self.machine = machine
         self.name = machine.name
         self.threefold = machine.threefold
-        self.application = Application(machine)
+        self.application = Application(machine, database)
         self.settings = machine.disk / "dr/threefold.toml"
         self.services = [UP]
         self.started: list[Command] = []
@@ -94,8 +130,14 @@ class Site:
         self.started = [self.threefold(each) for each in self.services]
 
     def restart_up(self) -> None:
+        self.stop_up()
+        self.start_up()
+
+    def stop_up(self) -> None:
         self.protected = False
         self.threefold(f"down {DISK}/dr").result()
+
+    def start_up(self) -> None:
         self.start_services()
         if not self.started[0].prints(RESULT):
             raise self.started[0].failure()
@@ -120,7 +162,7 @@ class Site:
             delay_thread(3 + waited_s / 5)
         return status
 
-    def configure(self, section: str, **values: str | int) -> None:
+    def configure(self, section: str, **values: str | int | list[str]) -> None:
         """Sets keys in the settings file."""
         text = self.settings.read_text()
         if f"\n[{section}]" not in f"\n{text}":
@@ -134,8 +176,10 @@ class Site:
 class World:
     """``margin_s`` is the time beyond ``max_wait`` in which production must save."""
 
-    def __init__(self, home: Path, software: Software, empty_database: Path, margin_s: float) -> None:
-        self.empty_database = empty_database
+    def __init__(self, home: Path, software: Software, steps: list[Step], margin_s: float) -> None:
+        self.empty_database = software.empty_database(steps)
+        # A database of the application's own makes each recovery slower.
+        self.database = "shop" if any(step.verb == "copy_database" for step in steps) else "postgres"
         self.home = home
         self.software = software
         self.margin_s = margin_s
@@ -145,6 +189,8 @@ class World:
         self.faults: list[Fault] = []
         self.commit_numbers = itertools.count(1)
         self.undecided = False  # the stores may have two histories between which no person has chosen
+        self.known_findings: set[str] = set()  # the ids of the reasons in `status` before the present change
+        self.lacks_packs = False  # all stores have lost packs of moments that no prune has deleted yet
         self.longest_wait_s = 0.0
         self.recoveries = 0
         (home / "logs").mkdir()
@@ -164,7 +210,7 @@ class World:
             machine = Machine(name, self.home, self.software, len(self.sites) + 2, self.stores.machine)
             if self.situation.released:
                 machine.commit = RELEASED
-            self.sites[name] = Site(machine)
+            self.sites[name] = Site(machine, self.database)
         return self.sites[name]
 
     def init(self, site: Site, options: str) -> None:
@@ -172,8 +218,13 @@ class World:
         variables = {"THREEFOLD_PASSPHRASE": _PASSPHRASE}
         for number, name in enumerate(self.situation.stores, 1):
             options += f" --store s3://shop-dr/t?endpoint=http://{self.stores.address(name)}&allow_http=true"
-            variables |= {f"S{number}_KEY": _KEY, f"S{number}_SECRET": _SECRET}
+            variables |= {f"S{number}_KEY": self.stores.key, f"S{number}_SECRET": self.stores.secret}
         site.threefold(f"init {DISK}/dr {options}", **variables).result()
+
+    def expire_moments(self) -> None:
+        """Notes that a recovery of any earlier moment may be refused from now on."""
+        for moment in self.moments:
+            moment.expired = True
 
     def fault(self, check: str, text: str) -> None:
         self.faults.append(Fault(check, text))
