@@ -39,6 +39,10 @@ async def test_each_way_to_name_odoo_gives_the_whole_filestore_and_the_addons(tm
             assert capsys.readouterr().out.count("has 1 of the 1 file") == 2
             queries = await references_by_database(settings, primary.dsn())
             assert {name: len(each) for name, each in queries.items()} == {"acme": 1, "branch": 1, "staging": 1}
+        for accepted in ("database:branch", "left-out/database/branch"):
+            system = settings.system.model_copy(update={"accept": (accepted,)})
+            queries = await references_by_database(settings.model_copy(update={"system": system}), primary.dsn())
+            assert list(queries) == ["acme", "staging"]
 
 
 async def test_the_lookup_and_the_check_follow_the_databases(tmp_path):

@@ -10,7 +10,7 @@ from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.row_findings import RowSource
 from threefold.engine.health.database_pattern import includes, is_pattern
-from threefold.engine.health.left_out import DATABASE, Coverage
+from threefold.engine.health.left_out import DATABASE, LEFT_OUT, Coverage
 from threefold.kernel.errors import ThreefoldError
 
 
@@ -29,8 +29,9 @@ def other_databases(own: FileSet, settings: Settings) -> tuple[str, ...]:
     """
     if not is_pattern(own.database):
         return ()
-    start = f"{DATABASE}:"
-    found = [each.removeprefix(start) for each in settings.system.accept if each.startswith(start)]
+    starts = (f"{DATABASE}:", f"{LEFT_OUT}/{DATABASE}/")  # of the gap's key, and of its finding's id
+    accept = settings.system.accept
+    found = [each.removeprefix(start) for start in starts for each in accept if each.startswith(start)]
     for other in settings.files:
         path, database = Path(other.path), other.database
         if database is None or other.is_bucket or path.is_relative_to(own.path):
