@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 ROOM_HEADER: Final = "x-threefold-room"
-_VALUE: Final = re.compile(r"free=([0-9]{1,20}), used=([0-9]{1,20})")
+_VALUE: Final = re.compile(r"free=([0-9]{1,20}), used=([0-9]{1,20}), reserve=([0-9]{1,20})")
 _LARGE_OBJECT_BYTES: Final = 16 << 20  # a segment or a pack
 _MIN_FREE_BYTES: Final = 512 << 20
 _MIN_GROWTH: Final = 0.2
@@ -22,6 +22,7 @@ class Room:
 
     free: int
     used: int
+    reserve: int = 0  # the further bytes that it takes of a prune's new packs and manifests
 
     @property
     def is_full(self) -> bool:
@@ -39,10 +40,10 @@ class Room:
 
     def encode(self) -> str:
         """Return the value of `ROOM_HEADER`."""
-        return f"free={self.free}, used={self.used}"
+        return f"free={self.free}, used={self.used}, reserve={self.reserve}"
 
 
 def decode_room(value: str) -> Room | None:
     """Parse the value of `ROOM_HEADER`, and ignore later fields. Returns None for an invalid value."""
     found = _VALUE.match(value)
-    return Room(int(found[1]), int(found[2])) if found else None
+    return Room(*map(int, found.groups())) if found else None

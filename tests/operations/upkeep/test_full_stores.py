@@ -98,7 +98,7 @@ async def test_the_protection_resumes_after_a_prune_of_three_full_stores(restart
                 store.start()
             await asyncio.gather(*(store.ready() for store in env.stores.values()))
             # The table precedes the log, whose trimmed entries would give room back without a prune.
-            noise = "CREATE TABLE noise AS SELECT pg_read_binary_file('/dev/urandom', 0, 40 << 20)"  # whole packs
+            noise = "CREATE TABLE noise AS SELECT pg_read_binary_file('/dev/urandom', 0, 10 << 20)"  # needs a repack
             await env.primary.sql(f"SET LOCAL synchronous_commit = local; {noise}")
             for statement in ("VACUUM FREEZE noise", "SELECT pg_switch_wal()", "CHECKPOINT"):
                 await env.primary.sql(statement)

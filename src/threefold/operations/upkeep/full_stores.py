@@ -1,14 +1,15 @@
-"""What a prune does on full stores: it writes its marks into their reserves, and leaves out what needs more room."""
+"""What a prune does on full stores: it writes its marks into their reserves, and repacks only what fits there."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.operations.upkeep.sparse import MIB, Thresholds
 from threefold.storage.room import Room
 from threefold.storage.stores.confirm import Stored, create_confirmed
 from threefold.storage.stores.reserve import ask_room, create_from_reserve, refuses_writes
@@ -31,6 +32,25 @@ class Rooms:
         """Return the names of the stores that are full, or would be with ``after_bytes`` more."""
         short = {name for name, room in self.reported.items() if Room(room.free - after_bytes, room.used).is_full}
         return sorted(short | self.refusing)
+
+    def too_small_for(self, size: int) -> list[str]:
+        """Return the stores on which a prune cannot rewrite ``size`` bytes.
+
+        It may use the reserves only if a store is full already. Otherwise it must leave room for the commits.
+        """
+        if not self.full():
+            return self.full(after_bytes=size)
+        short = {name for name, room in self.reported.items() if room.free + room.reserve <= size}
+        return sorted(short | self.refusing)
+
+    def fitted(self, thresholds: Thresholds) -> Thresholds:
+        """Adapt a repack to full stores: a small gain counts, and the copies take at most half of what is left."""
+        if not (self.full() and self.reported):
+            return thresholds
+        left = min(room.free + room.reserve for room in self.reported.values())
+        return replace(
+            thresholds, min_gain=min(thresholds.min_gain, MIB), max_copied=min(thresholds.max_copied, left // 2)
+        )
 
 
 async def measure_rooms(stores: Mapping[str, ObjectStore], *, may_write: bool) -> Rooms:

@@ -101,7 +101,7 @@ class Prune:
         self._clock = clock
         self._progress = progress
         self._policy = policy
-        self._thresholds = repack
+        self._thresholds = rooms.fitted(repack) if rooms and repack else repack
         self._still_members = still_members
         self._file_sets = file_sets
         self._times = MarkTimes(clock, boot)
@@ -382,6 +382,7 @@ class Prune:
             plan_repack, heads, uniform_sizes(survey), pinned, manifest_bytes(survey, heads), thresholds
         )
         copies = len(self._stores)
+        written_bytes = plan.copied + sum(manifest_bytes(survey, plan.snapshots).values())
         report.packs, report.snapshots = [each.pack for each in plan.packs], list(plan.snapshots)
         report.copied_bytes, report.won_bytes = plan.copied * copies, plan.won * copies
         if not plan.packs:
@@ -393,7 +394,7 @@ class Prune:
             report.put_off = "repacking needs all three stores, and " + (
                 f"{', '.join(seen.away)} does not list all objects" if seen.away else "one is being replaced"
             )
-        elif full := self._rooms.full(after_bytes=plan.copied):
+        elif full := self._rooms.too_small_for(written_bytes):
             report.put_off = f"the new packs do not fit on {', '.join(full)}"
         if dry_run or report.put_off:
             return seen
@@ -412,7 +413,7 @@ class Prune:
         snapshots = [each for name, each in seen.survey.summaries.items() if snapshot_key(name) not in deleted]
         repack = self._thresholds is not None and not seen.away and len(self._stores) == STORES
         repack = repack and not self._rooms.full()
-        takes_manifest = bool(report.deleted) or len(self._stores) - len(self._rooms.refusing) >= QUORUM
+        takes_manifest = bool(report.deleted) or len(self._stores) - len(self._rooms.too_small_for(0)) >= QUORUM
         for name in sorted(by_set(seen.survey.listed[FILES])):
             if name not in self._file_sets:
                 report.files[name] = PrunedSet("all versions: the set is not in the settings")

@@ -194,8 +194,8 @@ class Repack:
             task.result()
 
     def _new_pack(self) -> PackBuilder:
-        """Begin an empty pack with a new id."""
-        return PackBuilder(packs.new_pack_id(self._clock.now(), self._clock.new_id()), self._keyring)
+        """Begin an empty pack with a new id. Its suffix admits it to a full server (storage/server/reserve.py)."""
+        return PackBuilder(packs.new_pack_id(self._clock.now(), self._clock.new_id()) + "-r", self._keyring)
 
     # --- the manifests ---
 

@@ -43,7 +43,7 @@ from threefold.storage.server.entries import (
 from threefold.storage.server.journal import DurableCallback, Journal
 from threefold.storage.server.journal_format import RecordKind
 from threefold.storage.server.replay import open_journal
-from threefold.storage.server.reserve import is_mark, usable_reserve
+from threefold.storage.server.reserve import is_mark, reserve_for_rewrites, usable_reserve
 from threefold.storage.server.s3 import (
     Precondition,
     S3Error,
@@ -214,7 +214,8 @@ class Engine:
     @property
     def room(self) -> Room:
         """Return how many more bytes the server takes besides its reserve, and how many it holds."""
-        return Room(max(self._room, 0), self._catalog.object_bytes)
+        reserve = reserve_for_rewrites(self.options.min_free_bytes) + min(self._room, 0)
+        return Room(max(self._room, 0), self._catalog.object_bytes, max(reserve, 0))
 
     async def put_small(
         self,
