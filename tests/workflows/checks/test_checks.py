@@ -82,3 +82,10 @@ async def test_the_status_keeps_a_finding_of_the_leader_unless_it_knows_better(m
     check = Check("room", "", AsyncMock(return_value=[], side_effect=error), ("room",), in_status=mode)
     found = await read_findings([check], Mock(checks={"room": (fault,)}), RecentAnswers(SystemClock()), 60)
     assert found == (fault,) * stays
+
+
+async def test_a_snapshot_with_a_future_date_hides_no_overdue_one() -> None:
+    times = tuple((datetime.now(UTC) + timedelta(days=days)).timestamp() for days in (-3, 365))
+    records = Mock(snapshots=AsyncMock(return_value=Snapshots(None, times)))
+    check, *_ = JobChecks(records, {"snapshot": 2 * 86400}, None, SystemClock()).all()
+    assert [each.id for each in await check.run() if each.is_fault] == ["snapshot"]

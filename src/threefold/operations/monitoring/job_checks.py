@@ -18,7 +18,6 @@ from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.slow_facts import Cached, SlowFacts
 from threefold.operations.monitoring.stored_facts import (
-    NEVER,
     Drills,
     Snapshots,
     StoreAccess,
@@ -102,9 +101,9 @@ class JobChecks:
 
     async def _snapshot(self) -> list[Finding]:
         """The lack of any snapshot is a reason in the state already (health/protection.py)."""
-        times = (await known(self.records.snapshots)).times
-        found = self._of_age("snapshot", max(times, default=NEVER))
-        return found if times else _as_reminders(found)
+        snapshots = await known(self.records.snapshots)
+        found = self._of_age("snapshot", snapshots.newest(self.clock.now().timestamp()))
+        return found if snapshots.times else _as_reminders(found)
 
     async def _scrub(self) -> list[Finding]:
         """The first scrub is overdue when the oldest snapshot is older than the limit."""
