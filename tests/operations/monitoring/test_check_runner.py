@@ -115,3 +115,11 @@ async def test_the_heartbeat_names_warnings_and_pauses_for_worse(
     await world.after(5)
     called.clear()
     assert (await world.after(60), called) == (messages, calls)
+
+
+@pytest.mark.parametrize(("accept", "runs"), [([], 3), (["room"], 1)])
+async def test_only_an_unaccepted_fault_shortens_the_interval(world: World, accept: list[str], runs: int) -> None:
+    leader = Leader(world, every_s=240)
+    leader.answer, leader.accept = [FULL], accept
+    await world.after(55)
+    assert leader.runs == runs

@@ -52,10 +52,11 @@ class _State:
     unanswered_since: float = inf
     is_overdue: bool = False
 
-    def interval_s(self, *, idle: bool) -> float:
+    def interval_s(self, accepted: Collection[str], *, idle: bool) -> float:
         """Return the time between two runs. It is shorter after a fault, so that a repair is soon noticed."""
         regular_s = max(self.check.every_s or inf, self.check.idle_every_s if idle else 0.0)
-        if not self.trouble and not any(each.is_fault for each in self.findings):
+        has_fault = any(each.is_fault and not accepts(accepted, each) for each in self.findings)
+        if not has_fault and (self.is_overdue or not self.trouble):
             return regular_s
         return min(regular_s, max(regular_s / _RETRIES_PER_INTERVAL, _MIN_RETRY_S))
 
@@ -78,8 +79,9 @@ class CheckRunner:
                 await self._while_leading(feed)
 
     def results(self) -> Results:
-        """Return the newest result of each check, and a finding for each check that has had no answer for too long."""
-        overdue = tuple(_overdue(each) for each in self._states if each.is_overdue)
+        """Return the newest result of each check, and a finding for each cause that keeps checks from answering."""
+        by_cause = {each.trouble: each for each in reversed(self._states) if each.is_overdue and each.trouble}
+        overdue = tuple(map(_overdue, by_cause.values()))
         return {each.check.name: each.findings for each in self._states} | {OVERDUE: overdue}
 
     def alerts(self, open_faults: Collection[str]) -> Iterator[Finding]:
@@ -104,7 +106,7 @@ class CheckRunner:
             while feed.leads(now := self._clock.monotonic()):
                 for state in self._states:
                     _note_delay(state, feed, now)
-                    if not state.is_running and _is_due(state, feed, led_since, now):
+                    if not state.is_running and _is_due(state, feed, self.accepted(), led_since, now):
                         state.is_running, state.began_at = True, now
                         running.create_task(self._run_once(state, feed))
                 feed.checks = self.results()
@@ -123,12 +125,12 @@ class CheckRunner:
         feed.checks = self.results()
 
 
-def _is_due(state: _State, feed: LeaderFeed, led_since: float, now: float) -> bool:
+def _is_due(state: _State, feed: LeaderFeed, accepted: Collection[str], led_since: float, now: float) -> bool:
     if feed.checks_asked_at > state.began_at:
         return True
     if state.began_at == -inf:
         return now - led_since >= state.check.first_after_s
-    return now - state.began_at >= state.interval_s(idle=feed.is_idle(now))
+    return now - state.began_at >= state.interval_s(accepted, idle=feed.is_idle(now))
 
 
 def _note_delay(state: _State, feed: LeaderFeed, now: float) -> None:
