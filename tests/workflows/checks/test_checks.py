@@ -2,6 +2,7 @@
 
 import os
 import re
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from unittest.mock import AsyncMock, Mock
 
@@ -10,9 +11,10 @@ import pytest
 from tests.support import ROOT
 from tests.support.storage.memory import MemoryStore
 from threefold.assembly.settings.sections import load_tables
+from threefold.engine.health import recognition
 from threefold.engine.health.checks import Check, InStatus, reported
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.finding import Finding, Severity
 from threefold.operations.monitoring.job_checks import JobChecks
 from threefold.operations.monitoring.stored_facts import NEVER, Snapshots
@@ -89,3 +91,21 @@ async def test_a_snapshot_with_a_future_date_hides_no_overdue_one() -> None:
     records = Mock(snapshots=AsyncMock(return_value=Snapshots(None, times)))
     check, *_ = JobChecks(records, {"snapshot": 2 * 86400}, None, SystemClock()).all()
     assert [each.id for each in await check.run() if each.is_fault] == ["snapshot"]
+
+
+@pytest.mark.parametrize(
+    ("error", "unseen", "unknown"),
+    [(BadInput("no pg_hba.conf entry"), ("other",), 0), (Unavailable("no answer"), ("postgres", "other"), 2)],
+)
+async def test_a_closed_database_is_reported_once_unless_it_is_postgres(monkeypatch, error, unseen, unknown) -> None:
+    def session(dsn, dbname=None, **_):
+        if dbname:
+            raise error
+        return nullcontext(Mock(rows=AsyncMock(return_value=[{"datname": "postgres"}, {"datname": "other"}])))
+
+    for module in (recognition, unlogged):
+        monkeypatch.setattr(module, "read_only_session", session)
+    context = Mock(accepted=tuple)
+    context.settings.alerts.refresh = timedelta(minutes=5)
+    assert (await recognition.recognise("dbname=shop")).unseen == unseen
+    assert len(await unlogged.check_databases(context)) == unknown

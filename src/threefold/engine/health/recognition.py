@@ -8,7 +8,9 @@ from math import inf
 
 from threefold.engine.health.applications import Application, presets
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.postgres import maintenance
 from threefold.postgres.conninfo import database_name
+from threefold.postgres.server_errors import is_refusal
 from threefold.postgres.sql import SqlLink, read_only_session
 
 
@@ -57,6 +59,8 @@ async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -
                 raise Unavailable("no time is left")
             async with read_only_session(dsn, dbname=database, timeout_s=min(timeout_s, left_s)) as sql:
                 found.append(await application_in(sql, database))
-        except ThreefoldError:
-            unseen.append(database)
+        except ThreefoldError as error:
+            is_for_maintenance = database == maintenance.DATABASE and database != database_name(dsn)
+            if not (is_for_maintenance and is_refusal(error)):  # pg_hba.conf often admits only the application's
+                unseen.append(database)
     return Recognised(tuple(filter(None, found)), tuple(unseen))

@@ -8,6 +8,7 @@ from typing import Final
 from threefold.engine.health.acceptance import accept_hint, accepts
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
+from threefold.postgres.server_errors import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.workflows.checks.context import Context
 
@@ -34,6 +35,8 @@ async def check_databases(context: Context) -> list[Finding]:
             async with read_only_session(dsn, dbname=database, timeout_s=context.timeout_s) as sql:
                 tables = [row["name"] for row in await sql.rows(_TABLES)]
         except ThreefoldError as error:
+            if is_refusal(error):  # the check `applications` reports a closed database
+                continue
             unknown = Finding(f"{KIND}/{database}", Severity.UNKNOWN, f"database {database}: {error.message}")
             found += [] if accepts(context.accepted(), unknown) else [unknown]
         else:
