@@ -28,8 +28,8 @@ from threefold.storage.quorum.upgrade_notice import UpgradeNotice
 
 SHORT_INTERVAL_S: Final = 60.0  # for the slot, for retries, and until the first snapshot
 _IDLE_INTERVALS: Final = 6
-# While idle, the record of lost data gets the five of six reads that the time of the last scrub does not need.
-_INTEGRITY_INTERVALS: Final = _IDLE_INTERVALS / (_IDLE_INTERVALS - 1)
+# While idle, the record of lost data is read less often, which leaves requests for the checks of the stores.
+_INTEGRITY_INTERVALS: Final = 1.4
 _GRACE_S: Final = 10.0
 _READ_TIMEOUT_S: Final = 30.0
 _SLOT_QUERY: Final = """

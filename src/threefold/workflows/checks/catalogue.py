@@ -102,6 +102,7 @@ def _of_files(context: Context) -> list[Check]:
             partial(coverage.check_sets, context),
             coverage.OF_SETS,
             every_s=12 * refresh_s,
+            idle_every_s=6 * 12 * refresh_s,
         ),
     ]
 
