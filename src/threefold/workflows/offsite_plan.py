@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -33,7 +33,7 @@ def site_of(parts: Components, report: Report, crm: CrmSource | None = None, sta
     """
     name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
     measure = partial(_measure, status or partial(read_protection, parts))
-    findings = Measuring(measure, _texts(Level.UNKNOWN, None), parts.clock, report)
+    findings = Measuring(measure, _texts(Level.UNKNOWN, (), None), parts.clock, report)
     check = partial(require_production, parts, "save the plan")
     return PlanSite(
         SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, findings, has_crm, crm, calls, check)
@@ -45,11 +45,12 @@ async def _measure(read: _Status) -> Measured:
     status = await read()
     found = status.drills
     drills = Drills(found.history.passed_at, tuple(Fault(each.text) for each in found.faults)) if found else None
-    return Measured(_texts(Level(status.assessment.protection), drills), status.at)
+    faults = [Fault(each.text) for each in status.assessment.reasons]
+    return Measured(_texts(Level(status.assessment.protection), faults, drills), status.at)
 
 
-def _texts(level: Level, drills: Drills | None) -> tuple[str, ...]:
-    return tuple(each.text for each in measured_findings(level, (), drills))
+def _texts(level: Level, faults: Sequence[Fault], drills: Drills | None) -> tuple[str, ...]:
+    return tuple(each.text for each in measured_findings(level, faults, drills))
 
 
 @asynccontextmanager

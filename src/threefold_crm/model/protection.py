@@ -67,9 +67,10 @@ class ProtectionState:
     @property
     def alerts(self) -> tuple[Alert, ...]:
         """What the bell shows to administrators."""
-        faults = [Alert(each.text, self.words, each.text, each.hint) for each in self.faults]
+        of_drills = (self.drills or Drills()).faults
+        faults = [Alert(each.text, self.words, each.text, each.hint) for each in self.faults if each not in of_drills]
         changes = [Alert(each.id, "Mass change", each.summary, at=each.at) for each in self.mass_changes]
-        drills = [Alert(each.text, "Drill", each.text, each.hint) for each in (self.drills or Drills()).faults]
+        drills = [Alert(each.text, "Drill", each.text, each.hint) for each in of_drills]
         return (*faults, *changes, *drills)
 
     @property

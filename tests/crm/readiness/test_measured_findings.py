@@ -74,3 +74,8 @@ async def test_they_are_shown_and_printed_but_never_stored(monkeypatch: pytest.M
             assert "Not protected" not in json.dumps(await export_plan(tx.connection))
         state[0] = FINE
         assert "Not protected" not in pdf_words((await ada.ask("GET", "/plan/print?version=2")).body)
+
+
+def test_the_bell_shows_a_failed_drill_once() -> None:
+    faults = (Fault("a drill failed"),)
+    assert len(ProtectionState(Level.DEGRADED, faults, drills=Drills(None, faults)).alerts) == 1
