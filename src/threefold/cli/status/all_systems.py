@@ -44,7 +44,7 @@ def _reasons(rows: list[ProtectionStatus]) -> list[str]:
     for row in rows:
         reasons = row.assessment.reasons
         serious = [each for each in reasons if each.severity is not Severity.WARNING] or reasons[:1]
-        shown = list(serious)
+        shown = [*serious, *(each for each in reasons if each in row.acceptable and each not in serious)]
         if row.assessment.way_out:
             shown.append(
                 Finding("commit-wait", Severity.CRITICAL, "commits wait for Threefold", row.assessment.way_out)

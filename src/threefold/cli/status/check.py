@@ -11,6 +11,7 @@ from typing import Final
 
 from threefold.engine.health.loss import LossState, remedy
 from threefold.engine.health.protection import Protection
+from threefold.kernel.finding import Finding
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import protected_text, state_text, with_start
 
@@ -27,11 +28,16 @@ def of_one(status: ProtectionStatus) -> tuple[str, int]:
     """The line and the exit code. A loss is CRITICAL until a person accepts it."""
     assessment = status.assessment
     code, word = _CODES[Protection.UNPROTECTED if status.has_open_loss else assessment.protection]
-    text = "; ".join(with_start(reason, status.at) for reason in assessment.reasons) or protected_text(status)
+    text = "; ".join(_reason_text(reason, status) for reason in assessment.reasons) or protected_text(status)
     text = "nobody can save: " * assessment.nobody_can_save + text
     text += "".join(f"; {each}" for each in assessment.way_out.splitlines())
     text += "".join(f"; {remedy(each, ' ; ')}" for each in status.losses or () if each.state is LossState.OPEN)
     return f"THREEFOLD {word} - {_one_line(f'{status.system}: {text}')} | {_performance_data(status)}", code
+
+
+def _reason_text(reason: Finding, status: ProtectionStatus) -> str:
+    is_of_drill = any(each.id == reason.id for each in status.drill_faults)
+    return f"{reason.text} (hint: {reason.remedy})" if is_of_drill else with_start(reason, status.at)
 
 
 def of_all(systems: Sequence[ProtectionStatus]) -> tuple[str, int]:
