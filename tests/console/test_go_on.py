@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,8 @@ import pytest
 from tests.console.states import GOING_ON, NOBODY_SAVES, PROTECTED
 from threefold.assembly.settings.sections import Settings, load
 from threefold.console.actions.go_on import preview_of
+from threefold.engine.health.protection import Assessment, Protection
+from threefold.kernel.finding import Finding, Severity
 from threefold.operations.status.system_status import ProtectionStatus
 
 
@@ -36,3 +39,9 @@ def test_it_is_refused_where_it_is_needless_or_unsafe(tmp_path: Path) -> None:
     refusal = preview_of(_settings(tmp_path, '[failover]\npolicy = "automatic"'), NOBODY_SAVES).refusal
     assert 'policy = "automatic"' in refusal.message
     assert "--release" in refusal.hint
+
+
+def test_a_critical_finding_of_a_check_is_no_reason_to_go_on(tmp_path) -> None:
+    found = (Finding("store-create-once/S1", Severity.CRITICAL, "S1 overwrites"),)
+    status = replace(PROTECTED, assessment=Assessment(Protection.UNPROTECTED, False, found), acceptable=found)
+    assert "users can save" in preview_of(_settings(tmp_path), status).refusal.message

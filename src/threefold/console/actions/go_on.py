@@ -14,6 +14,7 @@ from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.next_action import GO_ON
 from threefold.console.visit import Visit
 from threefold.kernel.errors import Refused
+from threefold.kernel.finding import Severity
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.quorum.constants import QUORUM
 from threefold.workflows.status.health import setup_of
@@ -57,7 +58,12 @@ def _refusal(settings: Settings, status: ProtectionStatus | None) -> Refused | N
         return None
     if status.assessment.goes_on:
         return Refused("work goes on unprotected already", hint=_SEE_OVERVIEW)
-    return Refused("the protection works, and users can save", hint=_SEE_OVERVIEW) if status.assessment.holds else None
+    if status.assessment.holds:
+        return Refused("the protection works, and users can save", hint=_SEE_OVERVIEW)
+    grave = {each.id for each in status.assessment.reasons if each.severity is not Severity.WARNING}
+    if grave and grave <= {each.id for each in status.acceptable}:
+        return Refused("users can save: the present fault makes no commit wait", hint=_SEE_OVERVIEW)
+    return None
 
 
 def _warnings(settings: Settings, status: ProtectionStatus | None) -> Iterator[str]:
