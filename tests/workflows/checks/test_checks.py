@@ -20,7 +20,7 @@ from threefold.operations.monitoring.job_checks import JobChecks
 from threefold.operations.monitoring.stored_facts import NEVER, Snapshots
 from threefold.operations.status.recent import RecentAnswers
 from threefold.storage.stores.store import CreateResult, Unknown
-from threefold.workflows.checks import conditional_create, disks, unlogged
+from threefold.workflows.checks import conditional_create, disks, receivers, unlogged
 from threefold.workflows.checks.catalogue import checks_of
 from threefold.workflows.status.checks import read_findings
 
@@ -109,3 +109,12 @@ async def test_a_closed_database_is_reported_once_unless_it_is_postgres(monkeypa
     context.settings.alerts.refresh = timedelta(minutes=5)
     assert (await recognition.recognise("dbname=shop")).unseen == unseen
     assert len(await unlogged.check_databases(context)) == unknown
+
+
+@pytest.mark.parametrize(("second", "faults"), [(None, []), (Unavailable("refused"), ["alerts-unreachable/webhook"])])
+async def test_the_leader_tries_a_receiver_twice(monkeypatch, second, faults: list[str]) -> None:
+    tests = {"webhook": Mock(side_effect=[Unavailable("refused"), second])}
+    monkeypatch.setattr(receivers, "connection_tests", lambda _: tests)
+    monkeypatch.setattr(receivers, "unreadable_secrets", lambda _: {})
+    found = await receivers.check_connections(Mock(delivery_failures=dict, parts=AsyncMock()))
+    assert [each.id for each in found] == faults

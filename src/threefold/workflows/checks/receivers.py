@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from threefold.assembly.bootstrap.alerts import connection_tests, unreadable_secrets
@@ -12,6 +14,8 @@ from threefold.operations.monitoring.notifier import UNDELIVERED, UNREACHABLE
 from threefold.workflows.checks.context import Context
 
 _CONSEQUENCE: Final = "this receiver would not learn of a fault"
+_HEARTBEAT_DELAYS: Final = 3  # times [alerts] delay: one failed call counts until the next
+_RETRY_S: Final = 3.0
 _REMEDY: Final = "correct [alerts] or the receiver, then run `threefold alerts test`"
 
 
@@ -19,15 +23,27 @@ async def check_delivery(context: Context) -> list[Finding]:
     """Return a finding for each receiver whose secrets cannot be read, or that has not accepted the last alert."""
     failures = {name: (reason, _REMEDY) for name, reason in context.delivery_failures().items()}
     failures |= {name: (error.message, error.hint) for name, error in unreadable_secrets(context.settings).items()}
-    return [_finding(UNDELIVERED, name, reason, remedy) for name, (reason, remedy) in failures.items()]
+    found = {name: _finding(UNDELIVERED, name, reason, remedy) for name, (reason, remedy) in failures.items()}
+    delay_s = _HEARTBEAT_DELAYS * context.settings.alerts.delay.total_seconds()
+    return [replace(each, min_delay_s=delay_s) if name == "heartbeat" else each for name, each in found.items()]
 
 
 async def check_connections(context: Context) -> list[Finding]:
     """Return a finding for each receiver whose server refuses a connection or the login."""
     reported = {*context.delivery_failures(), *unreadable_secrets(context.settings)}
     tests = {name: test for name, test in connection_tests(context.settings).items() if name not in reported}
-    reasons = dict(zip(tests, await asyncio.gather(*map(failure_of, tests.values())), strict=True))
+    answers = await asyncio.gather(*(_lasting_failure(test, context) for test in tests.values()))
+    reasons = dict(zip(tests, answers, strict=True))
     return [_finding(UNREACHABLE, name, reason, _REMEDY) for name, reason in reasons.items() if reason]
+
+
+async def _lasting_failure(test: Callable[[], None], context: Context) -> str:
+    """Return why a test fails, or "". The leader tries twice, because its result stands for minutes."""
+    reason = await failure_of(test)
+    if not (reason and context.in_leader):
+        return reason
+    await context.parts.clock.sleep(_RETRY_S)
+    return await failure_of(test)
 
 
 def _finding(kind: str, receiver: str, reason: str, remedy: str) -> Finding:
