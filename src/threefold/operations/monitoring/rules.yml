@@ -41,7 +41,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.system }}: commits wait, or are confirmed without the stores'
+          summary: '{{ $labels.system }}: commits wait, or are confirmed without the stores, or a check has a critical finding'
           description: 'For the reason and the remedy, run: threefold status'
 
       # The second part keeps it pending while the state alternates with "unprotected" and neither state lasts.
