@@ -28,7 +28,7 @@ from threefold.workflows.status.checks import read_findings
 def test_the_reference_has_each_check_with_its_findings(tmp_path) -> None:
     stores = [{"name": f"S{n}", "url": f"s3://bucket{n}"} for n in (1, 2, 3)]
     tables = {"system": {"name": "crm", "dsn": ""}, "keys": {"master": "file:none"}, "store": stores}
-    checks = checks_of(Mock(settings=load_tables(tmp_path / "threefold.toml", tables)))
+    checks = checks_of(Mock(settings=load_tables(tmp_path / "threefold.toml", tables), parts=Mock(clock=SystemClock())))
     page = (ROOT / "docs/reference/checks.md").read_text().split("## The list")[1]
     rows = dict(re.findall(r"(?m)^\| `([\w-]+)` \|(.*?)\|", page))
     assert sorted(rows) == sorted(each.name for each in checks)
