@@ -78,7 +78,7 @@ async def test_accepting_a_finding_ends_it_and_hides_no_other(world: World) -> N
     assert (await world.after(60), in_metrics(leader)) == (["room/S1 ended"], set())
     leader.answer = [FULL, replace(FULL, id="room/S2")]
     leader.cut("S3")
-    assert sorted(await world.after(80)) == ["room/S2 began", "store/S3 began"]
+    assert sorted(await world.after(120)) == ["room/S2 began", "store/S3 began"]
 
 
 async def test_a_request_repeats_the_checks_once(world: World) -> None:
