@@ -123,7 +123,7 @@ class CrmProtection:
                 began = self._clock.monotonic()
                 if parts := self._stores and self._stores.parts:
                     recent = RecentAnswers(self._clock, MAX_AGE_S)
-                    memory = memory or StatusMemory(recent, links=links, probe=ChangeProbe())
+                    memory = memory or StatusMemory(recent, links=links, probe=ChangeProbe(), is_permanent=True)
                     try:
                         self.record(await read_again(parts, memory), began)
                     except ThreefoldError as error:

@@ -4,13 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.checks import Check, InStatus, reported, updated
 from threefold.kernel.finding import Finding
 from threefold.operations.monitoring.check_runner import attempt
 from threefold.operations.status.recent import RecentAnswers
+
+_WITH_OWN_REQUESTS: Final = ("store-room", "integrity")  # the others use what the status reads anyway
+
+
+def without_idle_requests(checks: Sequence[Check]) -> list[Check]:
+    """Let the checks that would add requests to the stores run only after the leader has found a fault."""
+    return [
+        replace(each, in_status=InStatus.TO_CONFIRM) if each.name in _WITH_OWN_REQUESTS else each for each in checks
+    ]
 
 
 async def read_findings(

@@ -53,12 +53,13 @@ class StatusMemory:
 
     ``dsn`` is that of the active site at the last measurement. ``primaries`` gives for each DSN the address, and
     whether it has several hosts: parsing is a quarter of a measurement's work. ``probe`` is None if ``recent`` keeps
-    nothing.
+    nothing. ``is_permanent`` says that the measurements go on while nobody looks.
     """
 
     recent: RecentAnswers
     silent: SilentStores | None = None
     links: KeptLinks | None = None
     probe: ChangeProbe | None = None
+    is_permanent: bool = False
     dsn: str = field(default="", repr=False)
     primaries: dict[str, tuple[PrimaryAddress, bool]] = field(default_factory=dict, repr=False)
