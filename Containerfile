@@ -1,5 +1,5 @@
 # One image for all commands of Threefold. See docs/howto/run-as-a-service.md.
-# It has PostgreSQL 18. For another version, or for extensions, BASE names an image with those programs.
+# It has conda-forge's PostgreSQL 18. For another version, or for extensions, BASE names an image with those programs.
 # Both images must be of the same Debian release.
 # CRM=no leaves out the included CRM, the demo and their libraries.
 ARG BUILD_BASE=debian:bookworm-slim
@@ -40,6 +40,15 @@ ARG CRM=yes
 RUN /opt/threefold/bin/pip install --no-cache-dir --no-index --no-deps --no-build-isolation --root /package . \
     && if [ "$CRM" = no ]; then rm -r /package/opt/threefold/lib/*/site-packages/threefold_crm; fi
 
+# The programs contain the path of their folder, so it is the same here and in the image.
+FROM ${BUILD_BASE} AS postgresql
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3-venv
+COPY tools/image/requirements.lock tools/image/postgresql.py /source/
+RUN python3 -m venv /installer \
+    && /installer/bin/pip install --no-cache-dir --require-hashes --no-deps -r /source/requirements.lock \
+    && /installer/bin/python /source/postgresql.py /opt/postgresql \
+    && cd /opt/postgresql && rm -rf include man share/doc share/man lib/*.a
+
 # PostgreSQL admits nobody to a database whose locale is missing. The official images, also Alpine's, use en_US.utf8.
 # LOCALES adds others, such as "de_DE.UTF-8 sv_SE.UTF-8". They are compiled here, so that those of BASE stay as they are.
 FROM ${BUILD_BASE} AS locales
@@ -64,6 +73,10 @@ RUN apt-get update && apt-get install -y --no-install-recommends \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/threefold --shell /usr/sbin/nologin threefold \
     && install -d -o threefold -g threefold -m 700 /var/lib/threefold /var/lib/threefold-guard
 COPY --from=locales /compiled/usr/lib/locale /usr/lib/locale
+COPY --from=postgresql /opt/postgresql /opt/postgresql
+# Threefold looks in Debian's folder, and follows the link. A PostgreSQL 18 of BASE stays, with its extensions.
+RUN folder=/usr/lib/postgresql/18/bin && mkdir -p $folder \
+    && if [ ! -e $folder/postgres ]; then ln -s /opt/postgresql/bin/postgres $folder; fi
 COPY --from=dependencies /opt/threefold /opt/threefold
 # `protect` starts no agent: the end of its container would kill a promoted PostgreSQL.
 ENV PATH=/opt/threefold/bin:/usr/bin:/bin THREEFOLD_CONFIG=/etc/threefold/threefold.toml THREEFOLD_LOG=json \

@@ -150,11 +150,12 @@ COMPILE := CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/pip-compile --quiet --upgra
   --generate-hashes --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 lock: $(STAMP)  ## pin the newest versions that pyproject.toml allows
 	@$(BIN)/python -m pip install --quiet pip-tools
-	@for group in dev docs patroni; do $(BIN)/python -c "import tomllib; \
+	@for group in dev docs patroni image; do $(BIN)/python -c "import tomllib; \
 	  print(*tomllib.load(open('pyproject.toml', 'rb'))['dependency-groups']['$$group'], sep='\n')" > $(VENV)/$$group.in; done
 	@$(COMPILE) --output-file requirements.lock pyproject.toml $(VENV)/dev.in
 	@$(COMPILE) --output-file tools/manual/requirements.lock $(VENV)/docs.in
 	@$(COMPILE) --output-file tests/support/patroni/requirements.lock $(VENV)/patroni.in
+	@$(COMPILE) --output-file tools/image/requirements.lock $(VENV)/image.in
 
 clean:  ## remove the virtual environment and caches
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis dist build src/threefold/postgres/wal/_wal_readers_*

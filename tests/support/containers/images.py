@@ -210,17 +210,19 @@ def _build(name: str, context: Path, *options: str) -> str:
 
 @contextmanager
 def _download_settings() -> Iterator[list[str]]:
-    """Mounts that give pip this machine's authorities and index. Podman passes on the proxy by itself."""
+    """Mounts that give the installers this machine's authorities and index. Podman passes on the proxy by itself."""
     outside = environment()
     with tempfile.TemporaryDirectory() as folder:
         lines = ["[global]", "timeout = 180"]
+        mounts = [f"--volume={folder}:/etc/xdg/pip:ro"]
         if "PIP_CERT" in outside:
             shutil.copy(outside["PIP_CERT"], f"{folder}/authorities.pem")
             lines.append("cert = /etc/xdg/pip/authorities.pem")
+            mounts.append(f"--volume={folder}/authorities.pem:/etc/ssl/certs/outside.pem:ro")  # for py-rattler
         if "PIP_INDEX_URL" in outside:
             lines.append(f"index-url = {outside['PIP_INDEX_URL']}")
         Path(folder, "pip.conf").write_text("\n".join(lines))
-        yield [f"--volume={folder}:/etc/xdg/pip:ro"]
+        yield mounts
 
 
 @contextmanager

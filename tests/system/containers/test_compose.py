@@ -159,7 +159,9 @@ def test_the_image_drills_and_recovers_a_version_or_names_its_variant(net: Netwo
         compose.start("up")
         compose.wait_until_healthy("up")
     shop.order()
-    assert compose.threefold("up", "drill", "run")["outcome"] == "passed"
+    drill = compose.threefold("up", "drill", "run")
+    assert drill["outcome"] == "passed"
+    assert "this machine lacks" not in str(drill)  # the primary's build has lz4, ICU and TLS
 
     with shop.ordering_until_destroyed():
         pass
