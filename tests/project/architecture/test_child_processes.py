@@ -17,6 +17,7 @@ OTHER_PROGRAMS = {
     "threefold/operations/drill/file_access.py",
     "threefold/operations/drill/sandbox.py",
     "threefold/postgres/binaries.py",
+    "threefold/postgres/build.py",
     "threefold/postgres/server/accepted_settings.py",
     "threefold/postgres/server/control.py",
     "threefold/postgres/server/process.py",
