@@ -81,6 +81,20 @@ async def test_accepting_a_finding_ends_it_and_hides_no_other(world: World) -> N
     assert sorted(await world.after(120)) == ["room/S2 began", "store/S3 began"]
 
 
+async def test_a_new_leader_keeps_the_findings_until_it_has_checked_them(world: World) -> None:
+    first = Leader(world)
+    first.answer = [FULL]
+    await world.after(60)
+    first.task.cancel()
+    second = Leader(world)
+    second.run_checks(Check("room", "", second._check, ("room",), 60, first_after_s=3600))
+    second.answer = Unavailable("away")
+    second.monitor.feed.read({"S1": first.monitor.feed.status}, world.clock.monotonic(), certain=True)
+    assert (await world.after(60), in_metrics(second)) == ([], {"room/S1"})
+    second.answer = []
+    assert await world.after(80) == ["room/S1 ended"]
+
+
 async def test_a_request_repeats_the_checks_once(world: World) -> None:
     leader = Leader(world, every_s=3600)
     await world.after(10)

@@ -46,8 +46,10 @@ async def check(given: CheckOptions) -> None:
     output.result(facts, *_tables(findings), *map(escape, notes), "" if failed else "[green]Ready.[/]")
     if failed:
         names = ", ".join(finding.subject for finding in failed)
+        concerns_setup = any(each.required and each.finding.severity is Severity.CRITICAL for each in checked)
+        state = "not ready to protect" if concerns_setup else "not protected"
         raise Refused(
-            f"not ready to protect; failed checks: {names}",
+            f"{state}; failed checks: {names}",
             hint="follow the instruction below each ✗, then run `threefold check` again",
         )
 

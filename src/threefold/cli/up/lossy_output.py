@@ -13,10 +13,10 @@ from threefold.kernel.spare_files import NO_ROOM
 
 def drop_output_without_room() -> None:
     """Let this process's stdout and stderr discard what their disk has no room for."""
-    if sys.stdout is not None and sys.stdout is sys.__stdout__:
-        sys.stdout = _lossy(sys.stdout)
-    if sys.stderr is not None and sys.stderr is sys.__stderr__:
-        sys.stderr = _lossy(sys.stderr)
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name)
+        if stream is not None and stream is getattr(sys, f"__{name}__"):
+            setattr(sys, name, _lossy(stream))
 
 
 def _lossy(stream: TextIO) -> TextIO:

@@ -41,7 +41,7 @@ def _described(folder: Path) -> Version:
     """Read a folder's owner, mode and ACLs. Its time is left out, because each change would cost a journal entry."""
     found = folder.stat()
     extended = xattrs.read(os.path.realpath(bytes(folder)))
-    acls = {name: extended[name] for name in ACLS if name in extended}
+    acls: dict[bytes, bytes] = {name: extended[name] for name in ACLS if name in extended}
     named = with_names(Stat(Kind.FOLDER, stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid), iter(()), acls)
     version = Version(bytes(folder), named.user, named.group, b"", *named.stat)
     return version._replace(flags=Flag.ATTRIBUTES_READ, attributes=named.attributes)

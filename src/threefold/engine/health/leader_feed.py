@@ -30,7 +30,7 @@ class LeaderFeed:
         self.archives = True  # false once the leader has seen that archive_mode is off
         self.not_production: Finding | None = None  # set while this process's primary is a copy, or replaced
         self.primary: PrimaryAddress | None = None  # the one for which this process has last led
-        self.checks: Results = {}  # what this process has found as the leader, for its beacon
+        self.checks: Results = {}  # the newest leader's results, with which this process would begin its own beacon
         self.checks_asked_at = -inf  # when `threefold check` last asked the leader to repeat them
         self._own = False
         self._idle_since = inf
@@ -61,6 +61,7 @@ class LeaderFeed:
         newer = {store: each for store, each in copies.items() if known is None or sequence(each) > sequence(known)}
         if newer:
             self.status, self._own = max(newer.values(), key=sequence), False
+            self.checks = self.status.checks
         if any(now - self._copy_read_at.get(store, -inf) <= LEADER_SILENT_S for store in newer):
             self._changed_at = now
         self._copy_read_at |= dict.fromkeys(copies, now)

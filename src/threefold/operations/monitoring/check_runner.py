@@ -87,7 +87,8 @@ class CheckRunner:
     def alerts(self, open_faults: Collection[str]) -> Iterator[Finding]:
         """Yield what begins or ends an alert. An open one ends only if its fault is accepted or known to be gone."""
         found = {each.id: each for own in self.results().values() for each in own}
-        for each in found.values():
+        unconfirmed = [name for state in self._states for name in state.unknown]
+        for each in (each for each in found.values() if not is_within(each.id, unconfirmed)):
             yield self.unless_accepted(replace(each, severity=Severity.WARNING) if each.is_reminder else each)
         for fault in open_faults:
             if fault not in found and any(_rules_out(each, fault) for each in self._states):
@@ -100,7 +101,8 @@ class CheckRunner:
         return finding
 
     async def _while_leading(self, feed: LeaderFeed) -> None:
-        self._states = [_State(each, each.kinds) for each in self._checks]
+        """Begin with the previous leader's findings, so that a restart repairs nothing. Those are checked first."""
+        self._states = [_State(each, each.kinds, feed.checks.get(each.name, ())) for each in self._checks]
         led_since = self._clock.monotonic()
         async with asyncio.TaskGroup() as running:
             while feed.leads(now := self._clock.monotonic()):
@@ -129,7 +131,7 @@ def _is_due(state: _State, feed: LeaderFeed, accepted: Collection[str], led_sinc
     if feed.checks_asked_at > state.began_at:
         return True
     if state.began_at == -inf:
-        return now - led_since >= state.check.first_after_s
+        return bool(state.findings) or now - led_since >= state.check.first_after_s
     return now - state.began_at >= state.interval_s(accepted, idle=feed.is_idle(now))
 
 
