@@ -120,7 +120,8 @@ async def test_connections_follow_a_promotion_while_the_first_host_hangs_and_aft
             with pytest.raises(SeveralWritable):
                 await session.require_sole_primary()
         # A replication connection names no database, so it works where a session is refused.
-        refused = await hosts.survey(make_conninfo(dsn, dbname="absent"), timeout_s=HANG_S)
+        no_sessions = make_conninfo(dsn, options="-c session_preload_libraries=absent")  # a WAL sender ignores it
+        refused = await hosts.survey(no_sessions, timeout_s=HANG_S)
         assert [(each.role, each.timeline) for each in refused] == [(Role.WRITABLE, 1), (Role.WRITABLE, 2)]
 
 

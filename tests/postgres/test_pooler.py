@@ -59,7 +59,8 @@ async def test_a_pooler_is_named_and_its_session_stays_writable() -> None:
                 await application.execute("CREATE TABLE theirs ()")
             for wrong in ({"password": "wrong"}, {"dbname": "unknown"}):
                 with pytest.raises(BadInput, match="a connection pooler rejected"):
-                    await query_primary(make_conninfo(dsn, **wrong), "threefold")
+                    async with read_only_session(make_conninfo(dsn, **wrong), dbname=""):
+                        pass
             await _replicates_or_names_the_pooler(dsn)
         async with _pgbouncer(primary, "ignore_startup_parameters = replication") as dsn:
             await _replicates_or_names_the_pooler(dsn)
