@@ -1,4 +1,4 @@
-"""Verifies a stored object of any kind (kinds.py) against its key. Pure.
+"""Verifies a stored object of any kind (kinds.py) against its key. No I/O.
 
 Filling, scrub and unhide verify an object before they copy it, because a damaged copy would stay (invariant 6).
 """

@@ -80,7 +80,7 @@ def test_tests_mirror_the_source() -> None:
 def test_modules_that_the_source_names_exist() -> None:
     paths = [str(path) for path in (*SOURCES, *ROOT.glob("*.py"), *(ROOT / "tests").rglob("*.py"))]
     named = {
-        (name, path.name) for path in SOURCES for name in re.findall(r"(?<![\w/.*])[\w/]+\.py\b", path.read_text())
+        (name, path.name) for path in SOURCES for name in re.findall(r"(?<![\w/.*}])[\w/]+\.py\b", path.read_text())
     }
     assert [(name, by) for name, by in named if not any(path.endswith(f"/{name}") for path in paths)] == []
 

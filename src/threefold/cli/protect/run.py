@@ -44,6 +44,7 @@ from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.workflows.serving.database_healer import DatabaseHealer
 from threefold.workflows.serving.guard_upkeep import GuardUpkeep
 from threefold.workflows.serving.last_alert import LastAlert
+from threefold.workflows.serving.leader_checks import leader_checks
 from threefold.workflows.serving.log_bound import LogBound
 from threefold.workflows.serving.log_bound_access import SnapshotAccess
 from threefold.workflows.serving.monitoring import Monitors
@@ -132,11 +133,12 @@ async def _protect(
     lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None
     clock, report = SystemClock(), log_event
     agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
+    checks = partial(leader_checks, config)
     reopened = False
     async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents, clock, report):
         while not stop.is_set():
             try:
-                async with monitors.observing(found, open_parts(found, verb="protect"), config) as (parts, feed):
+                async with monitors.observing(found, open_parts(found, verb="protect"), checks) as (parts, feed):
                     renewal = renewal_of(parts)
                     tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, report)}
                     guard = GuardUpkeep(

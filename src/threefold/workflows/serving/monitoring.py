@@ -5,13 +5,11 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
-from pathlib import Path
 
 from threefold.assembly.bootstrap.alerts import channels_of, check_secrets, heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import SystemClock
@@ -22,15 +20,11 @@ from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
-from threefold.operations.monitoring.job_checks import JobRecords
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
-from threefold.workflows.checks.catalogue import checks_of
-from threefold.workflows.checks.context import Context
-from threefold.workflows.checks.settings_file import SettingsFile
 from threefold.workflows.status.file_sets import wanted_sets
 from threefold.workflows.status.health import setup_of
 
@@ -65,14 +59,17 @@ class Monitors:
 
     @asynccontextmanager
     async def observing(
-        self, settings: Settings, opening: AbstractAsyncContextManager[Components], file: Path | None = None
+        self,
+        settings: Settings,
+        opening: AbstractAsyncContextManager[Components],
+        checks: Callable[[SystemMonitor, Components], CheckRunner] | None = None,
     ) -> AsyncIterator[tuple[Components, LeaderFeed]]:
         """Enter ``opening``, and monitor through its stores. The settings also apply if that fails.
 
         The stores stay open after the block, until the next ones are open or the system ends. Between two runs of its
         work, the monitor needs them to read the leader's status, and the notifier to avoid duplicate messages.
 
-        A process that can lead gives its settings ``file``, and runs the checks.
+        A process that can lead gives the function that builds its ``checks``.
         """
         name = settings.system.name
         monitor = self._systems[name]
@@ -84,7 +81,7 @@ class Monitors:
         async with AsyncExitStack() as stack:
             parts = await stack.enter_async_context(opening)
             monitor.checks = (
-                _checks(monitor, parts, file) if file else CheckRunner((), lambda: settings.system.accept, parts.clock)
+                checks(monitor, parts) if checks else CheckRunner((), lambda: settings.system.accept, parts.clock)
             )
             access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
             await stack.enter_async_context(
@@ -124,22 +121,6 @@ def _failure(process: str, error: Exception) -> WorkFailure:
 
 def _dsn(settings: Settings, site: str) -> str | None:
     return next((each.dsn for each in settings.sites() if each.name == site), None)
-
-
-def _checks(monitor: SystemMonitor, parts: Components, file: Path) -> CheckRunner:
-    settings = parts.settings
-
-    def primary() -> PrimaryAddress:
-        return monitor.feed.primary or primary_of(settings)
-
-    context = Context(
-        parts,
-        primary,
-        JobRecords.cached(monitor.facts),
-        file=SettingsFile(file, settings),
-        delivery_failures=monitor.delivery_failures,
-    )
-    return CheckRunner(checks_of(context), context.accepted, parts.clock)
 
 
 def _source_fault(settings: Settings) -> SourceFault | None:

@@ -1,0 +1,31 @@
+"""Connects the list of checks to the monitor of a DRaaS server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from threefold.assembly.bootstrap.components import Components, primary_of
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.operations.monitoring.check_runner import CheckRunner
+from threefold.operations.monitoring.job_checks import JobRecords
+from threefold.operations.monitoring.system_monitor import SystemMonitor
+from threefold.workflows.checks.catalogue import checks_of
+from threefold.workflows.checks.context import Context
+from threefold.workflows.checks.settings_file import SettingsFile
+
+
+def leader_checks(file: Path, monitor: SystemMonitor, parts: Components) -> CheckRunner:
+    """Return the runner of all checks, for a process with this settings file."""
+    settings = parts.settings
+
+    def primary() -> PrimaryAddress:
+        return monitor.feed.primary or primary_of(settings)
+
+    context = Context(
+        parts,
+        primary,
+        JobRecords.cached(monitor.facts),
+        file=SettingsFile(file, settings),
+        delivery_failures=monitor.delivery_failures,
+    )
+    return CheckRunner(checks_of(context), context.accepted, parts.clock)
