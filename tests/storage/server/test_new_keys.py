@@ -116,11 +116,11 @@ async def test_a_key_with_fewer_rights_or_of_another_bucket_is_not_used(fault, m
     assert "log/1" in old.objects
 
 
-def test_only_a_store_that_can_have_the_machines_identity_may_ask_for_it(monkeypatch):
+def test_only_a_service_that_has_lost_its_key_may_not_ask_for_the_machines_identity(monkeypatch):
     for name in IDENTITY["s3"]:
         monkeypatch.delenv(name, raising=False)
     at_aws = StoreConfig("S1", "s3://bucket", region="eu-central-1")
     assert not missing_identity(at_aws)
-    assert "secret_access_key" in missing_identity(StoreConfig("S1", "s3://bucket", "https://store.example"))
+    assert not missing_identity(StoreConfig("S1", "s3://bucket", "https://store.example"))
     monkeypatch.setenv(EXPECTED_IDENTITY, "AWS_SECRET_ACCESS_KEY")
     assert "AWS_SECRET_ACCESS_KEY into threefold.env" in missing_identity(at_aws)

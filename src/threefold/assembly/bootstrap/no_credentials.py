@@ -40,16 +40,13 @@ def key_variables(url: str, key_id: str | None, secret: str | None) -> set[str]:
 def missing_identity(config: StoreConfig) -> str:
     """Return a hint if a client would ask a cloud's metadata service only because its key is missing, or else "".
 
-    That is so in a service that was installed with a key, and for an S3 server outside AWS, which knows no AWS role.
+    That is so in a service that was installed with a key. An endpoint is no such sign: it can be a gateway to AWS.
     """
     place = location_of(config)
     if config.secret_access_key is not None or identity_of(place.scheme):
         return ""
     if expected := sorted(IDENTITY[place.scheme].intersection(os.environ.get(EXPECTED_IDENTITY, "").split())):
         return f"write {' and '.join(expected)} into threefold.env, or run `threefold service install` again"
-    is_at_provider = place.host == place.scheme
-    if place.scheme == "s3" and not is_at_provider:
-        return "set access_key_id and secret_access_key in its settings, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
     return ""
 
 
