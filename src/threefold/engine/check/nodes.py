@@ -13,6 +13,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.postgres import hosts
 from threefold.postgres.host_choice import Host
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.rule_grants import rules_database
 from threefold.postgres.sql import SqlLink, read_only_session
 
 _TIMEOUT_S: Final = 8.0
@@ -64,11 +65,9 @@ async def _node(host: Host) -> NodeFacts:
         async with read_only_session(host.dsn, application_name=_APPLICATION, timeout_s=_TIMEOUT_S) as sql:
             (row,) = await sql.rows(_NODE, list(SETTINGS))
             manager = await manager_in(sql)
-            altered = set(manager.altered if manager else ())
-            with suppress(ThreefoldError):  # not every role may read it; it also has values that await a reload
-                altered |= {each["name"] for each in await sql.rows(_WRITTEN)} if manager else set()
     except ThreefoldError as error:
         return NodeFacts(host.name, error=error)
+    altered = [*manager.altered, *await _written(host)] if manager else []
     member = _MEMBER.search(row["upstream"] or "")
     return NodeFacts(
         host.name,
@@ -82,6 +81,16 @@ async def _node(host: Host) -> NodeFacts:
         slots=tuple(row["slots"]),
         replication_error=await _replication_error(host),
     )
+
+
+async def _written(host: Host) -> list[str]:
+    """List the settings of ALTER SYSTEM, also those that await a reload, if our role may read them in any database."""
+    with suppress(ThreefoldError):
+        database = await rules_database(host.dsn, _APPLICATION)
+        session = read_only_session(host.dsn, dbname=database, application_name=_APPLICATION, timeout_s=_TIMEOUT_S)
+        async with session as sql:
+            return [each["name"] for each in await sql.rows(_WRITTEN)]
+    return []
 
 
 async def _replication_error(host: Host) -> ThreefoldError | None:
