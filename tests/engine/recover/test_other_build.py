@@ -16,7 +16,7 @@ from tests.support.sites.warm_standby import fence_log, query_standby, running_s
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.request import RecoveryRequest, ServerOptions
 from threefold.engine.recover.run import recover
-from threefold.engine.standby.machine_fit import OPEN_ANYWAY, machine_faults
+from threefold.engine.standby.machine_fit import OPEN_ANYWAY, build_obstacle, machine_faults
 from threefold.kernel.errors import BadInput, Refused
 from threefold.postgres import binaries
 from threefold.postgres.binaries import find_binaries
@@ -112,6 +112,7 @@ async def test_a_standby_reports_its_build_and_is_not_promoted_with_it(complete,
         await standby.prepare()
         await standby.runner.start(env.primary.dsn())
         assert LACK in machine_faults(standby.data_dir)[0]
+        assert LACK in build_obstacle(standby.data_dir)
         env.primary.server.kill()
         protect.kill()
         await standby.promotion.complete(*await fence_log(env))

@@ -11,7 +11,8 @@ An agent orders a switch unless one of these rules applies, checked in this orde
 6. The active site is a cluster of Patroni or CloudNativePG, which has `CLUSTER_GRACE_S` to replace its leader. After
    that, an operator decides while any of its nodes answers. A switch is for the loss of the whole cluster.
 7. The policy is ``confirm`` or ``manual``: an operator decides.
-8. The standby of this site cannot reach the log's end: a switch would only interrupt the service.
+8. The standby of this site cannot reach the log's end, or its build of PostgreSQL has less than the primary's: a
+   switch would only interrupt the service.
 9. The switch would flap. An unplanned switch is not reversed automatically, and a site that failed before it was
    protected again is not replaced automatically. The cause of the first failure may still exist: an operator decides.
 """

@@ -13,9 +13,10 @@ from threefold.engine.failover.detection.diagnosis import DiagnosisKind as Verdi
 from threefold.engine.failover.detection.monitor import SiteDiagnoser
 from threefold.engine.failover.failure_times import failure_times
 from threefold.engine.failover.journal_view import JournalView
-from threefold.engine.failover.policy import Action, Advice, ClusterSeen, advise
+from threefold.engine.failover.policy import Action, Advice, ClusterSeen, StandbyReadiness, advise
 from threefold.engine.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
 from threefold.engine.failover.upgrade_hold import UpgradeHold
+from threefold.engine.standby.machine_fit import build_obstacle
 from threefold.kernel.errors import ThreefoldError
 from threefold.storage.quorum.declarations import list_declarations
 
@@ -118,13 +119,20 @@ class SiteEvaluator:
             switches=self._journal.switches,
             active=self._journal.active,
             verdict=verdict,
-            copy=self._deps.standby_manager.copy,
+            copy=self._readiness(verdict),
             hold=hold,
             cluster=cluster,
         )
         if self.advice.action is Action.ASK and before.action is not Action.ASK:
             self._deps.report(self.advice.sentence, level="error")
         self._update_state(verdict)
+
+    def _readiness(self, verdict: Diagnosis) -> StandbyReadiness:
+        """Return whether the standby could take over. Production is not fenced for one that would not be promoted."""
+        copy = self._deps.standby_manager.copy
+        if verdict.give_up and copy.ready and (obstacle := build_obstacle(self._deps.hands.data_dir)):
+            return StandbyReadiness(ready=False, why=obstacle)
+        return copy
 
     def _update_state(self, verdict: Diagnosis) -> None:
         """Derive the system's state from the journal and from ``verdict``, and log a change of it.

@@ -4,7 +4,7 @@ A standby replays the primary's indexes byte for byte, and cannot rebuild them. 
 order while there is time to remove it, and a promotion rebuilds the indexes before it admits clients.
 
 The marker keeps, under ``machine``: the first and the newest record of the primary's needs, what this machine lacks
-(``faults``), and whether the promotion has to check the indexes (``inspect``).
+(``faults``), which of that prevents a promotion (``build``), and whether that has to check the indexes (``inspect``).
 """
 
 from __future__ import annotations
@@ -54,6 +54,13 @@ def machine_faults(data_dir: Path) -> list[str]:
     return list(_entry(data_dir).get("faults", ()))
 
 
+def build_obstacle(data_dir: Path) -> str:
+    """Read from the marker why `MachineFit.require_build` would refuse the promotion, or return ""."""
+    allowed = data_dir / OPEN_ANYWAY
+    lack = _entry(data_dir).get("build")
+    return f"{lack} (or go on without it: `touch {allowed}`)" if lack and not allowed.exists() else ""
+
+
 class MachineFit:
     """Tracks whether the standby's machine suits the primary's databases, and promotes it safely if in doubt."""
 
@@ -94,14 +101,15 @@ class MachineFit:
         """
         now = replace(records[-1], databases=(*records[-1].databases, *unrecorded))
         check = MachineCheck(runner.server.binaries, NoProgress(), records=records[-1:])
-        faults = [str(each) for each in await check.lacks(now) if each.effect is not Effect.WORKS]
+        lacking = await check.lacks(now)
+        build = next((str(each) for each in lacking if each.effect is Effect.MAY_FAIL), "")
+        faults = [str(each) for each in lacking if each.effect is not Effect.WORKS]
         faults += [f"{each}: {REBUILDS}" for each in await check.differences()]
         check.records = records
         inspect = bool(unrecorded) or await check.may_sort_differently()
+        entry = {"records": [*map(to_json, records)], "faults": faults, "build": build, "inspect": inspect}
         with disk_errors(self._data_dir):
-            update_marker(
-                self._data_dir, machine={"records": [*map(to_json, records)], "faults": faults, "inspect": inspect}
-            )
+            update_marker(self._data_dir, machine=entry)
         self._assessed = records, unrecorded
 
     def reached(self, timeline: int) -> None:
