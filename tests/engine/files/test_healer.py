@@ -11,11 +11,12 @@ from tests.support.waiting import until
 from threefold.engine.files.lost_content import assess_set
 from threefold.engine.health import integrity, integrity_signal
 from threefold.engine.health.integrity import FILES, INTACT, read_integrity, record_integrity
-from threefold.kernel.errors import ThreefoldError
-from threefold.storage.files import packing
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.storage.files import object_keys, packing
 from threefold.storage.files.catalogue import LostListError
 from threefold.storage.files.choice import Horizon
 from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
+from threefold.storage.stores.store import Unknown, Unreadable
 
 CONTENT = {"a": os.urandom(50_000), "folder/b": os.urandom(9000)}
 
@@ -68,6 +69,47 @@ async def test_lost_content_is_sent_again_and_heals_earlier_moments(stores, tmp_
         assert await healed(stores) == INTACT
     assert await stored_contents(stores, earlier) == CONTENT
     assert lost.keys().isdisjoint(await needed(stores))
+
+
+def answer_for(store, keys, answer, monkeypatch):
+    read = store.read
+
+    async def answering(key, **part):
+        return answer if key in keys else await read(key, **part)
+
+    monkeypatch.setattr(store, "read", answering)
+
+
+async def test_damage_that_the_servers_report_is_healed_and_silence_is_no_loss(stores, tmp_path, monkeypatch):
+    async with keeping(stores, tmp_path, heals=True) as running:
+        await running.commit()
+        packs = await stores.listed("files/packs")
+        for store in stores.stores.values():
+            answer_for(store, packs, Unreadable("bad block"), monkeypatch)
+        with monkeypatch.context() as meanwhile:
+            answer_for(stores.stores["S3"], packs, Unknown("silent"), meanwhile)
+            with pytest.raises(Unavailable):
+                await report(stores, packs)
+        assert "have lost 2 files" in (await report(stores, packs)).current
+        assert await healed(stores) == INTACT
+    assert await stored_contents(stores) == CONTENT
+
+
+@pytest.mark.parametrize("compacted", [False, True])
+async def test_a_set_without_its_beginning_is_lost_until_the_agent_restarts(stores, tmp_path, compacted):
+    await stores.claim(object_keys.RUNS)
+    assert await report(stores) == INTACT
+    async with keeping(stores, tmp_path) as running:
+        await running.commit()
+        if compacted:
+            await compact(stores.another())
+        lose(stores, ("files/journal/", "files/manifests/"))
+        write_files(tmp_path, {"c": b"new"})
+        await running.commit()
+        assert "lost the list of the files" in (await report(stores)).current
+    async with keeping(stores, tmp_path, running.primary, heals=True):
+        await healed(stores)
+    assert await stored_contents(stores) == CONTENT | {"c": b"new"}
 
 
 async def test_an_agent_on_another_host_heals_after_wal_and_names_what_is_gone(stores, tmp_path, monkeypatch):

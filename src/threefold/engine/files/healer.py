@@ -17,7 +17,7 @@ from threefold.engine.files.lost_content import LostContent, assess_set, find_lo
 from threefold.engine.files.recorder import Recorder
 from threefold.engine.health.integrity import FILES, Damage, read_integrity, record_integrity
 from threefold.engine.health.integrity_signal import keep_healed
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.storage.files.catalogue import LostListError, open_catalogue
 from threefold.storage.files.compaction import compact
@@ -69,9 +69,8 @@ class Healer:
         except _NewRunError:
             raise
         except ThreefoldError as error:  # ending the keeper would make commits wait
-            log_event(
-                "cannot look for lost files, or store them", level="warning", set=stores.name, reason=error.message
-            )
+            event = "cannot look for lost files, or store them"
+            log_event(event, level="warning", set=stores.name, reason=error.message, hint=error.hint)
         return False
 
     async def _heal(self, damage: Damage) -> None:
@@ -88,6 +87,9 @@ class Healer:
         except LostListError:
             await compact(stores, salvage=True)
             raise new_run from None
+        except NotFound:  # a new run would seal the lost entries, which a person may still be able to bring back
+            hint = "if `threefold store unhide` cannot bring it back, restart the files agent to store all files again"
+            raise Damaged(f"the stores have lost the list of the files of {stores.name}", hint=hint) from None
         if sent:
             log_event("lost content of files is stored again", set=stores.name, bytes=sent)
             await compact(stores)  # so that prune and scrub no longer expect the lost objects

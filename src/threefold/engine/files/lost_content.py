@@ -9,14 +9,16 @@ from itertools import pairwise
 
 from threefold.engine.files.restore_result import Listing
 from threefold.engine.health.integrity import INTACT, Damage, Gone
-from threefold.kernel.errors import Damaged, NotFound, UnknownMasterKey
+from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
 from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
 from threefold.storage.files import object_keys
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.compaction import needed
+from threefold.storage.files.objects import Place
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, time_of
+from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, hangs
 from threefold.storage.vault.absence import absent_objects
 
 
@@ -81,7 +83,7 @@ async def assess_set(stores: SetStores, before: Damage, suspects: Collection[str
     is a sign of a loss.
     """
     try:
-        if before == INTACT and not suspects and not await _absent(stores, await needed(stores)):
+        if before == INTACT and not suspects and not await _shows_loss(stores):
             return INTACT
         async with open_catalogue(stores) as catalogue:
             lost = await find_lost(catalogue, {*before.keys, *suspects})
@@ -101,6 +103,21 @@ async def find_lost(catalogue: Catalogue, suspects: Collection[str]) -> LostCont
     return LostContent(catalogue, absent, {key: names for key, names in damaged.items() if names})
 
 
+async def _shows_loss(stores: SetStores) -> bool:
+    """Decide, without loading the list of files, whether a needed object is absent.
+
+    If the manifest or the beginning of the journal is lost, the set looks like one that was never stored. Only the
+    objects that follow a first entry show the difference.
+    """
+    if keys := await needed(stores):
+        return bool(await _absent(stores, keys))
+    for kind in (object_keys.CLAIMS, object_keys.PACKS):
+        if await stores.listed(object_keys.prefix(kind, stores.name)):
+            return True
+    slots = await stores.listed(object_keys.prefix(object_keys.JOURNAL, stores.name))
+    return any(key and key.index for key in map(object_keys.parse, slots))
+
+
 async def _absent(stores: SetStores, keys: Collection[str]) -> set[str]:
     """Return the packs and the entries among ``keys`` that no store has."""
     found: set[str] = set()
@@ -117,10 +134,37 @@ async def _unreadable_chunks(catalogue: Catalogue, key: str) -> set[bytes]:
     for index in [index for index, each in enumerate(catalogue.containers) if each.key == key]:
         rows = await asyncio.to_thread(catalogue.table.query, statement, index)
         for (name,) in rows:
-            try:
-                await catalogue.stores.chunks([(name, catalogue.place(name))])
-            except UnknownMasterKey:
-                raise
-            except (Damaged, NotFound):
+            if await _is_lost(catalogue.stores, name, catalogue.place(name)):
                 lost.add(name)
     return lost
+
+
+async def _is_lost(stores: SetStores, name: bytes, place: Place) -> bool:
+    """Decide whether each store lacks a chunk, returns it damaged, or reports damage. Raises Unavailable."""
+    is_known = True
+    for store in sorted(stores.stores.values(), key=hangs):
+        answer = await _read_chunk(store, place)
+        if isinstance(answer, bytes):
+            try:
+                await asyncio.to_thread(stores.open_chunk, name, place, answer)
+            except UnknownMasterKey:
+                raise
+            except Damaged:
+                continue
+            return False
+        if isinstance(answer, Unknown) and not isinstance(answer, Unreadable):
+            is_known = False
+    if not is_known:
+        raise Unavailable(f"a store does not answer whether {place.key} is intact", hint="run `threefold store status`")
+    return True
+
+
+async def _read_chunk(store: ObjectStore, place: Place) -> object:
+    """Return a store's answer for a chunk. A server reports a bad block only if the range begins with it."""
+    start = place.base + place.offset
+    answer = await store.read(place.key, start=start, length=place.stored)
+    if isinstance(answer, Unknown):
+        for inside in (place.stored // 2, place.stored - 1):
+            if isinstance(damage := await store.read(place.key, start=start + inside, length=1), Unreadable):
+                return damage
+    return answer

@@ -57,7 +57,7 @@ class Full(Unknown):
 class Unreadable(Unknown):
     """The store reports that its copy of the object is damaged.
 
-    Readers treat this like any unknown answer. Only a scrub acts on it, because it can use the other copies.
+    Readers treat this like any unknown answer. A scrub and the search for lost content count the copy as damaged.
     """
 
 
