@@ -44,6 +44,8 @@ async def test_a_loss_is_a_finding_until_the_objects_are_back(command, how, pref
             damage(store, key, how)
     assert await findings_after(command, here) == ["data-lost/database"]
     assert await findings_after("snapshot", here) == ["data-lost/database"]
+    (gone,) = (await read_integrity(here.stores, KEYRING)).of(DATABASE).gone
+    assert ("before the gap" in gone.reason) == (prefix == "wal")
     here.stores["S1"].objects |= whole
     here.stores["S2"].objects |= whole
     assert await findings_after("scrub", here) == []

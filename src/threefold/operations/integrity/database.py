@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
+from typing import Final
 
 from threefold.engine.health.integrity import INTACT, Damage, Gone
 from threefold.engine.recover.plan.replay_plan import segment_begin, usable_snapshots
@@ -18,6 +19,8 @@ from threefold.storage.vault.absence import absent_objects
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.revisions import original
+
+_LOG_GAP: Final = "the stores have lost a part of the log after it"
 
 
 async def assess_database(vault: Vault, before: Damage, suspects: Collection[str]) -> Damage:
@@ -59,7 +62,10 @@ def _gone(summaries: Sequence[Summary], reasons: Mapping[str, str]) -> Iterator[
         if first.id in reasons:
             later = summaries[summaries.index(first) :]
             until = next((iso(each.stopped) for each in later if each.id not in reasons), "")
-            yield Gone(iso(first.stopped), until, "the stores have lost data of the database")
+            reason = "the stores have lost data of the database"
+            if reasons[first.id] == _LOG_GAP:
+                reason = "the log has a gap in this period, so only the moments before the gap may be recoverable"
+            yield Gone(iso(first.stopped), until, reason)
 
 
 class _Search:
@@ -110,4 +116,4 @@ class _Search:
         absent = await absent_objects(self._vault.stores, WAL, segments)
         damaged = self._suspects.intersection(key for keys in segments for key in keys) - absent
         self.damaged |= damaged
-        return "the stores have lost a part of the log after it" if absent or damaged else ""
+        return _LOG_GAP if absent or damaged else ""

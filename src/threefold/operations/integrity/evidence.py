@@ -14,8 +14,8 @@ from threefold.operations.upkeep.scrub import ScrubReport
 from threefold.storage.quorum.object_keys import EPOCHS, LOG, WAL
 from threefold.storage.vault import manifest, pack
 
-# A bad copy of these is no fault: a damaged claim or seal still works, and an entry is soon replaced.
-_HARMLESS: Final = (f"{LOG}/", f"{EPOCHS}/", "files/runs/", "files/claims/", "files/journal/")
+# A bad copy of these is no fault: a claim, seal or step of a switch still works, and an entry is soon replaced.
+_HARMLESS: Final = (f"{LOG}/", f"{EPOCHS}/", "switches/", "files/runs/", "files/claims/", "files/journal/")
 
 
 def of_scrub(report: ScrubReport, only: str | None) -> Evidence:
