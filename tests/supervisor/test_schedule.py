@@ -12,7 +12,7 @@ from tests.support.virtual_time import virtual_time
 from tests.support.waiting import forever
 from threefold.assembly.settings.drill import Drill
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.drill.reports.schedule import DrillSchedule, History
 from threefold.supervisor.restarts import RestartCallbacks
@@ -116,3 +116,12 @@ async def test_a_corrected_clock_leaves_no_job_due_in_a_year(tmp_path: Path, mon
     await running
     due = json.loads((tmp_path / "schedule.json").read_text())
     assert max(map(datetime.fromisoformat, due.values())) < CLOCK.now() + timedelta(days=33)
+
+
+async def test_a_scrub_that_finds_a_loss_is_not_repeated_each_day(tmp_path: Path) -> None:
+    await CLOCK.sleep((JOBS["scrub"].next_after(CLOCK.now(), "crm") - CLOCK.now()).total_seconds() + 60)
+    schedule = Schedule(tmp_path / "schedule.json", "crm", CLOCK, RestartCallbacks(print, print))
+    schedule.failed("scrub", Damaged("no store has an intact copy"))
+    assert schedule.due["scrub"] > CLOCK.now() + timedelta(days=27)
+    schedule.failed("scrub", Unavailable("no quorum"))
+    assert schedule.due["scrub"] <= CLOCK.now() + timedelta(days=1)

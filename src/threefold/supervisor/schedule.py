@@ -18,7 +18,7 @@ from typing import Final
 
 from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 
 _MAX_SLEEP_S: Final = 30.0  # the wall clock may be set, or the machine suspended
@@ -113,7 +113,9 @@ class Schedule:
         """Report the error, and set the time of the next attempt."""
         job, now = JOBS[name], self._clock.now()
         regular = job.next_after(now, self._system)
-        self.due[name] = min(now + job.retry, regular) if job.retry else regular
+        # A scrub that has found lost objects would read everything again each day, until those have expired.
+        retry = None if name == "scrub" and isinstance(error, Damaged) else job.retry
+        self.due[name] = min(now + retry, regular) if retry else regular
         self._save()
         report(self._reports.warn, f"{with_hint(error)}; next attempt {shown(self.due[name])}")
 

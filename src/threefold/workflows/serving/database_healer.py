@@ -19,6 +19,7 @@ from threefold.workflows.serving.log_bound_access import SnapshotAccess
 
 _LEADER_POLL_S: Final = 2.0  # of the leader's status in memory
 _MIN_PAUSE_S: Final = 300.0  # after a snapshot that has not healed the loss
+_MAX_PAUSE_S: Final = 86_400.0  # some losses no snapshot heals, such as an unreadable log
 
 
 class DatabaseHealer:
@@ -31,6 +32,7 @@ class DatabaseHealer:
         self._turn = turn
         self._parts = access.parts
         self._not_before = -inf
+        self._pause_s = _MIN_PAUSE_S
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -53,6 +55,7 @@ class DatabaseHealer:
             return False
         if not loss:
             self._not_before = -inf
+            self._pause_s = _MIN_PAUSE_S
             return True
         async with self._turn:
             if parts.clock.monotonic() >= self._not_before and not await self._access.is_running():
@@ -66,4 +69,6 @@ class DatabaseHealer:
             log_event(
                 "the snapshot to replace lost data failed", level="error", reason=reason, hint="threefold snapshot"
             )
-        self._not_before = self._parts.clock.monotonic() + _MIN_PAUSE_S
+        self._not_before = self._parts.clock.monotonic() + self._pause_s
+        if not reason:
+            self._pause_s = min(2 * self._pause_s, _MAX_PAUSE_S)
