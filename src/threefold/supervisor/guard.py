@@ -17,7 +17,7 @@ from threefold.setup.from_stores.successor import is_new
 from threefold.setup.home import Home
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 from threefold.supervisor.up_lock import OWN_GUARD
-from threefold.workflows.guard_process import guard_is_frozen, guard_pid, start_guard, stop_guard
+from threefold.workflows.guard_process import guard_is_current, guard_is_frozen, guard_pid, start_guard, stop_guard
 
 _POLL_S: Final = 1.0
 _FROZEN_S: Final = 3.0
@@ -32,6 +32,7 @@ class GuardKeeper:
         self._reports = reports
         self._clock = clock
         self._has_service = has_service
+        self._replaced: int | None = None  # the guard that the last start replaces
 
     def is_responsible(self) -> bool:
         """Return whether `up` has to run the guard: the settings limit the wait, and no service runs it.
@@ -43,10 +44,14 @@ class GuardKeeper:
         return is_wanted and not is_new(self._home.settings) and not self._has_service()
 
     def start(self) -> None:
-        """Start the guard unless one runs. A failure is only reported: the protection does not need the guard."""
+        """Start the guard unless one of this version runs. It replaces one of another version.
+
+        A failure is only reported: the protection does not need the guard.
+        """
         home, reports = self._home, self._reports
         try:
-            if self.is_responsible() and guard_pid(home.settings) is None:
+            if self.is_responsible() and not guard_is_current(home.settings):
+                self._replaced = guard_pid(home.settings)
                 report(reports.note, f"starting the guard, as process {start_guard(home.settings, home.config)}")
         except (ThreefoldError, OSError) as error:
             report(reports.warn, f"the guard did not start, so commits can wait without a limit: {with_hint(error)}")
@@ -75,7 +80,7 @@ class GuardKeeper:
         deadline = self._clock.monotonic() + within_s
         while self._clock.monotonic() < deadline:
             await self._clock.sleep(_POLL_S)
-            if guard_pid(self._home.settings) is not None:
+            if guard_pid(self._home.settings) not in {None, self._replaced}:
                 return True
         return False
 

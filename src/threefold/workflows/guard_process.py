@@ -81,6 +81,11 @@ def guard_pid(settings: Settings) -> int | None:
     return process_lock.running_pid(guard_files(settings))
 
 
+def guard_is_current(settings: Settings) -> bool:
+    """Whether a guard of this version runs. A guard outlives `threefold down`, and so also an upgrade."""
+    return process_lock.runs_this_version(guard_files(settings))
+
+
 def guard_is_frozen(settings: Settings) -> bool:
     """Whether a guard runs, but has not looked at the primary for a while."""
     files = guard_files(settings)

@@ -34,5 +34,6 @@ EXTRA = {
     "stores-change": "begin a; rotate_keys a; overwrite a; fill_stores a",
     "packs-are-lost": "begin a; lose_packs a; destroy a; recover b; protect b; prune b; scrub b",
     "application-changes": "begin a; add_folder a; save_often a; copy_database a; add_unlogged a; add_database a",
+    "owner-after-upgrade": "begin a released; upgrade a; copy_database a",
     "machine-changes": "begin a; break_alerts a; jump_clock a; fill_disk a",
 }

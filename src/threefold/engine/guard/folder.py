@@ -64,6 +64,7 @@ class GuardFolder:
         self._knowledge, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"
         self._going_on = folder / f"{system}.going-on"
         self.role_file = folder / f"{system}.role"
+        self._version = folder / f"{system}.version"
 
     def create(self) -> None:
         """Create the guard's folder if it is missing.
@@ -85,6 +86,14 @@ class GuardFolder:
         if known != before:
             self._write(self._knowledge, asdict(known))
         return known
+
+    def keep_version(self, pid: int, version: str) -> None:
+        """Save the version of the guard that has just started."""
+        self._write(self._version, {"pid": pid, "version": version})
+
+    def has_version(self, pid: int, version: str) -> bool:
+        """Return whether the guard with this process id has saved this version. Earlier releases save none."""
+        return bool(_read(self._version) == {"pid": pid, "version": version})
 
     def role(self) -> Role | None:
         """Return whether the primary was last judged to be a copy or replaced, for times when it does not answer."""

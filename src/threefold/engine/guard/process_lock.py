@@ -13,6 +13,7 @@ from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.file_lock import try_lock
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.spare_files import SpareFiles, overwrite
+from threefold.kernel.version import version
 
 _POLL_S: Final = 0.05
 _KILL_AFTER_S: Final = 3.0
@@ -45,6 +46,7 @@ async def take_lock(folder: GuardFolder, clock: Clock) -> int:
         await clock.sleep(_POLL_S)
     with suppress(OSError):  # a new file on a full disk
         overwrite(lock, f"{os.getpid()} {this_machine()}".encode())
+        folder.keep_version(os.getpid(), version())
     SpareFiles(folder.path).refill()
     return lock
 
@@ -67,6 +69,12 @@ def running_pid(folder: GuardFolder) -> int | None:
         pid, _, machine = folder.lock.read_text().partition(" ")
         return int(pid) if machine == this_machine() and is_running(folder) else None
     return None
+
+
+def runs_this_version(folder: GuardFolder) -> bool:
+    """Return whether a guard runs here, and is known to have the version of the calling process."""
+    pid = running_pid(folder)
+    return pid is not None and folder.has_version(pid, version())
 
 
 async def stop_running(folder: GuardFolder, clock: Clock) -> bool:
