@@ -13,7 +13,6 @@ from tests.support import ROOT
 from tests.support.applications.odoo_tables import attach, create_database
 from tests.support.docs.own_site import application
 from tests.support.docs.terminal import UP
-from tests.support.ports import free_port
 from tests.support.waiting import until
 from threefold.engine.health.applications import Application, presets
 
@@ -81,5 +80,7 @@ async def test_the_remedy_covers_all_databases_and_keeps_the_earlier_versions() 
         here.destroy_primary()
         await up.interrupt()
         shutil.rmtree(filestore)
-        await run(f"recover --into srv/again --start --port {free_port()} --production")
-        assert {each: each.read_text() for each in filestore.glob("*/*/*")} == files
+        await run(f"recover --into srv/again --start --port {primary.server.port} --production")
+        assert {each: each.read_text() for each in files} == files
+        await shell.start("threefold up dr --admin postgres", UP)
+        await has_status(0, "filestores")
