@@ -2,6 +2,7 @@
 
 import os
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,13 +11,18 @@ from tests.support.storage.scrubbing import damage
 from tests.support.waiting import until
 from threefold.engine.files.lost_content import assess_set
 from threefold.engine.health import integrity, integrity_signal
+from threefold.engine.health.files_beacon import AgentStatus, SetStatus, write_agent
 from threefold.engine.health.integrity import FILES, INTACT, read_integrity, record_integrity
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.operations.integrity.findings import integrity_findings
+from threefold.operations.integrity.review import review
 from threefold.storage.files import object_keys, packing
 from threefold.storage.files.catalogue import LostListError
 from threefold.storage.files.choice import Horizon
 from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
+from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import Unknown, Unreadable
+from threefold.storage.vault.chunk_store import Vault
 
 CONTENT = {"a": os.urandom(50_000), "folder/b": os.urandom(9000)}
 
@@ -175,3 +181,43 @@ async def test_a_lost_list_is_set_aside_until_it_returns_or_expires(stores, tmp_
     assert old in await deletable(stores)
     assert await assess_set(stores.another(), INTACT, lost) == INTACT
     assert await stored_contents(stores) == CONTENT | {"a": b"new"}
+
+
+async def test_content_that_a_silent_store_may_have_is_not_called_lost(stores, tmp_path, monkeypatch):
+    async with keeping(stores, tmp_path) as running:
+        await running.commit()
+    lost = lose(stores)
+    with monkeypatch.context() as meanwhile:
+        answer_for(stores.stores["S3"], lost, Unknown("silent"), meanwhile)
+        found = await report(stores)
+    assert "may still be on S3" in found.current
+    stores.stores["S3"].objects |= lost
+    assert await assess_set(stores.another(), found) == INTACT
+
+
+async def findings_for(stores, reported_files):
+    sets = (SetStatus(stores.name, "/files", waits=True, files=reported_files),)
+    await write_agent(
+        stores.stores, AgentStatus("agent", "", 1, "", "running", sets=sets), stores.keyring, stores.clock
+    )
+    configured = SimpleNamespace(name=stores.name, standby="agent")
+    await review(Vault(stores.stores, stores.keyring, stores.clock), pytest.fail, sets=[configured])
+    findings = integrity_findings(await read_integrity(stores.stores, stores.keyring), [stores.name], ())
+    return [each for each in findings if FILES in each.id]
+
+
+async def test_a_set_without_any_object_is_lost_until_it_has_a_new_name(stores, tmp_path):
+    assert await findings_for(stores, 0) == []
+    async with keeping(stores, tmp_path, heals=True) as running:
+        await running.commit()
+        lose(stores, "files/")
+        (found,) = await findings_for(stores, 2)
+        assert (found.severity, "a new name" in found.remedy) == ("critical", True)
+        write_files(tmp_path, {"c": b"new"})
+        await running.commit()
+        assert await findings_for(stores, 3) == [found]
+    renamed = SetStores(stores.stores, stores.keyring, stores.clock, "renamed")
+    async with keeping(renamed, tmp_path, running.primary) as running:
+        await running.commit()
+    assert await findings_for(renamed, 3) == []
+    assert await stored_contents(renamed) == CONTENT | {"c": b"new"}

@@ -1,20 +1,22 @@
 """The results of a scrub and of a verification become findings, which end when the data is stored again."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
 from tests.support.storage.file_history import SilentStore
 from tests.support.storage.scrubbing import damage, scrub
-from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, create_stored_data, keys_of
+from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, T0, create_stored_data, keys_of
 from threefold.engine.health.integrity import DATABASE, KEY, Damage, read_integrity, record_integrity
 from threefold.engine.health.integrity_signal import POLL_S, keep_healed
 from threefold.engine.recover.plan.log import open_quorum_log
 from threefold.engine.recover.verification.verify import verify_stored
+from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.integrity.evidence import of_scrub, of_verification
-from threefold.operations.integrity.findings import integrity_findings
+from threefold.operations.integrity.findings import describe_gone, integrity_findings
 from threefold.operations.integrity.review import review
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -64,6 +66,36 @@ async def test_a_pack_that_only_one_answering_store_has_is_not_lost():
     for key in keys_of(here.stores, "packs"):
         damage(here.stores["S1"], key, "removed")
     here.stores["S2"] = SilentStore("S2")
+    assert await findings_after("snapshot", here) == []
+
+
+@pytest.mark.parametrize("prefix", ["packs", "wal"])
+async def test_what_a_silent_store_may_have_is_not_called_lost(prefix):
+    here = await create_stored_data()
+    keys = keys_of(here.stores, prefix)
+    for key in keys[:-1] if prefix == "wal" else keys:
+        damage(here.stores["S1"], key, "removed")
+        damage(here.stores["S2"], key, "removed")
+    third, here.stores["S3"] = here.stores["S3"], SilentStore("S3")
+    assert await findings_after("snapshot", here) == ["data-lost/database"]
+    found = (await read_integrity(here.stores, KEYRING)).of(DATABASE)
+    for text in (found.current, *found.snapshots.values(), *map(describe_gone, found.gone)):
+        assert "may still be on S3" in text
+        assert {"lost", "gone"}.isdisjoint(text.split())
+    here.stores["S3"] = third
+    assert await findings_after("snapshot", here) == []
+
+
+@pytest.mark.parametrize("kept_bytes", [20, -1])
+async def test_a_damaged_newest_manifest_is_a_finding_until_the_next_snapshot(kept_bytes):
+    here = await create_stored_data()
+    start = (await here.vault().catalogue()).summaries[-1].start
+    key = keys_of(here.stores, "snapshots")[-1]
+    for store in here.stores.values():
+        store.objects[key] = store.objects[key][:kept_bytes]
+    assert await findings_after("scrub", here) == ["data-lost/database"]
+    assert await findings_after("snapshot", here) == ["data-lost/database"]
+    await here.snapshot(at=T0 + timedelta(days=3), start=Lsn(start + 300), stop=Lsn(start + 400))
     assert await findings_after("snapshot", here) == []
 
 

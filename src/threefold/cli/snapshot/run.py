@@ -103,7 +103,7 @@ async def _look_for_lost_data(parts: Components, warn: Callable[[str], None]) ->
     """Record what the stores have lost. A snapshot ends a loss of the database, and runs more often than a scrub."""
     from threefold.operations.integrity.review import review  # noqa: PLC0415 - slow, and only needed at the end
 
-    await review(Vault(parts.stores, parts.keyring, parts.clock), warn)
+    await review(Vault(parts.stores, parts.keyring, parts.clock), warn, sets=parts.settings.files)
 
 
 async def _lock(parts: Components, vault: Vault, snapshot: str) -> RenewalResult | None:

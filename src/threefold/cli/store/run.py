@@ -45,7 +45,8 @@ async def _scrub(given: ScrubOptions | RepairOptions, only: str | None, *, fresh
         with given.output.progress() as progress:
             work = Scrub(parts.stores, parts.keyring, parts.clock, parts.health, progress, bytes_per_second=rate)
             report = await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
-        await review(Vault(parts.stores, parts.keyring, parts.clock), given.output.warn, of_scrub(report, only))
+        vault = Vault(parts.stores, parts.keyring, parts.clock)
+        await review(vault, given.output.warn, of_scrub(report, only), parts.settings.files)
     facts = {**asdict(report), "unmended": len(report.unmended), "verdict": verdict(report, only)}
     given.output.result(facts, *_human(report, only))
     if report.lost:

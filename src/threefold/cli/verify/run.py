@@ -44,7 +44,10 @@ async def verify(given: VerifyOptions) -> None:
             report = await verify_stored(vault, log, progress, deep=given.deep)
             await _verify_files(parts, report, progress, deep=given.deep)
         await review(
-            Vault(parts.stores, parts.keyring, parts.clock), output.warn, of_verification(report, deep=given.deep)
+            Vault(parts.stores, parts.keyring, parts.clock),
+            output.warn,
+            of_verification(report, deep=given.deep),
+            parts.settings.files,
         )
     problems = [problem_record(each) for each in report.problems]
     facts = {**asdict(report), "problems": problems, "restorable": report.restorable}

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.engine.files.batch import Batch, Reading, chunks_from
-from threefold.engine.files.lost_content import LostContent, assess_set, find_lost
+from threefold.engine.files.lost_content import LostContent, assess_set, find_lost, remedy_for_lost_beginning
 from threefold.engine.files.recorder import Recorder
 from threefold.engine.health.integrity import FILES, Damage, read_integrity, record_integrity
 from threefold.engine.health.integrity_signal import keep_healed
@@ -88,7 +88,7 @@ class Healer:
             await compact(stores, salvage=True)
             raise new_run from None
         except NotFound:  # a new run would seal the lost entries, which a person may still be able to bring back
-            hint = "if `threefold store unhide` cannot bring it back, restart the files agent to store all files again"
+            hint = await remedy_for_lost_beginning(stores)
             raise Damaged(f"the stores have lost the list of the files of {stores.name}", hint=hint) from None
         if sent:
             log_event("lost content of files is stored again", set=stores.name, bytes=sent)

@@ -18,6 +18,7 @@ from threefold.storage.files.compaction import needed
 from threefold.storage.files.objects import Place
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, time_of
+from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, hangs
 from threefold.storage.vault.absence import absent_objects
 
@@ -27,12 +28,13 @@ class LostContent:
     """The lost chunks of a loaded catalogue. Its methods block.
 
     ``absent`` has the keys of the objects that no store has. ``damaged`` has, for objects that exist, the chunks that
-    no store has intact.
+    no store has intact. ``silent`` names the stores that did not answer, and may still have an absent object.
     """
 
     catalogue: Catalogue
     absent: set[str]
     damaged: dict[str, set[bytes]]
+    silent: frozenset[str] = frozenset()
 
     def chunks_of(self, version: Version) -> set[bytes]:
         """Return the names of the chunks of a version that cannot be read."""
@@ -76,41 +78,65 @@ class LostContent:
             yield Gone(iso(time_of(min(times))), iso(time_of(max(times))), reason)
 
 
-async def assess_set(stores: SetStores, before: Damage, suspects: Collection[str] = ()) -> Damage:
+async def assess_set(
+    stores: SetStores, before: Damage, suspects: Collection[str] = (), *, was_stored: bool = False
+) -> Damage:
     """Find out what a set has lost. Raises Unavailable if that is unknown.
 
     ``suspects`` has the keys of objects that may be damaged on every store. The list of files is loaded only if there
-    is a sign of a loss.
+    is a sign of a loss. ``was_stored`` means that the agent has reported stored files.
     """
     try:
-        if before == INTACT and not suspects and not await _shows_loss(stores):
+        if before == INTACT and not suspects and not await _shows_loss(stores, was_stored=was_stored):
             return INTACT
         async with open_catalogue(stores) as catalogue:
             lost = await find_lost(catalogue, {*before.keys, *suspects})
-            return await asyncio.to_thread(lost.damage)
+            silent = lost.silent | await _silent_stores(stores, catalogue.lost[:1])
+            return (await asyncio.to_thread(lost.damage)).unless_on(silent, stores.name)
     except UnknownMasterKey:
         raise
-    except (Damaged, NotFound):
+    except (Damaged, NotFound) as error:
         cause = f"the stores have lost the list of the files of {stores.name}"
-        return Damage(cause, keys=tuple(sorted({*before.keys, *suspects})))
+        remedy = await remedy_for_lost_beginning(stores) if isinstance(error, NotFound) else ""
+        damage = Damage(cause, keys=tuple(sorted({*before.keys, *suspects})), remedy=remedy)
+        return damage.unless_on(await _silent_stores(stores, [FORMAT]), stores.name)
+
+
+async def remedy_for_lost_beginning(stores: SetStores) -> str:
+    """Say how to store a set again that looks as if it was never stored. Raises Unavailable.
+
+    If the claims of the runs are lost too, a new run would reuse a number, and meet the old run's later entries.
+    """
+    has_runs = await stores.listed(object_keys.prefix(object_keys.RUNS, stores.name))
+    first = "" if has_runs else "give the set a new name in [[files]], and "
+    return f"if `threefold store unhide` cannot bring it back, {first}restart the files agent to store all files again"
+
+
+async def _silent_stores(stores: SetStores, keys: Collection[str]) -> set[str]:
+    """Return the stores that do not answer for one of these objects."""
+    answers = [(name, await store.read(key, length=1)) for key in keys for name, store in stores.stores.items()]
+    return {name for name, answer in answers if isinstance(answer, Unknown) and not isinstance(answer, Unreadable)}
 
 
 async def find_lost(catalogue: Catalogue, suspects: Collection[str]) -> LostContent:
     """Ask the stores for the objects of a catalogue, and read those among the ``suspects``. Raises Unavailable."""
     keys = (await asyncio.to_thread(catalogue.objects)).keys()
     absent = await _absent(catalogue.stores, keys)
-    damaged = {key: await _unreadable_chunks(catalogue, key) for key in (keys & suspects) - absent}
-    return LostContent(catalogue, absent, {key: names for key, names in damaged.items() if names})
+    damaged = {key: await _unreadable_chunks(catalogue, key) for key in (keys & suspects) - absent.keys()}
+    silent = frozenset[str]().union(*absent.values())
+    return LostContent(catalogue, set(absent), {key: names for key, names in damaged.items() if names}, silent)
 
 
-async def _shows_loss(stores: SetStores) -> bool:
+async def _shows_loss(stores: SetStores, *, was_stored: bool) -> bool:
     """Decide, without loading the list of files, whether a needed object is absent.
 
     If the manifest or the beginning of the journal is lost, the set looks like one that was never stored. Only the
-    objects that follow a first entry show the difference.
+    objects that follow a first entry, or the agent's report, show the difference.
     """
     if keys := await needed(stores):
         return bool(await _absent(stores, keys))
+    if was_stored:
+        return True
     for kind in (object_keys.CLAIMS, object_keys.PACKS):
         if await stores.listed(object_keys.prefix(kind, stores.name)):
             return True
@@ -118,9 +144,9 @@ async def _shows_loss(stores: SetStores) -> bool:
     return any(key and key.index for key in map(object_keys.parse, slots))
 
 
-async def _absent(stores: SetStores, keys: Collection[str]) -> set[str]:
-    """Return the packs and the entries among ``keys`` that no store has."""
-    found: set[str] = set()
+async def _absent(stores: SetStores, keys: Collection[str]) -> dict[str, frozenset[str]]:
+    """Return the packs and the entries among ``keys`` that no store shows, as `absent_objects` does."""
+    found: dict[str, frozenset[str]] = {}
     for kind in (object_keys.PACKS, object_keys.JOURNAL):
         prefix = object_keys.prefix(kind, stores.name)
         found |= await absent_objects(stores.stores, prefix, [(key,) for key in keys if key.startswith(prefix)])

@@ -7,8 +7,8 @@ not depend on it (invariant 2): a wrong record causes a needless upload or a wro
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
 from threefold.engine.health.integrity_signal import announce
@@ -36,11 +36,15 @@ _HINT: Final = "run `threefold store status`"
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """Earlier moments that cannot be recovered whole. The times are ISO 8601, and "" leaves that end open."""
+    """Earlier moments that cannot be recovered whole. The times are ISO 8601, and "" leaves that end open.
+
+    Without ``is_certain``, a store that did not answer may still have them.
+    """
 
     since: str
     until: str
     reason: str
+    is_certain: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +55,8 @@ class Damage:
     - ``gone`` has the earlier moments, and ``snapshots`` the reason for each snapshot that is not usable.
     - ``keys`` names the objects that exist, but are damaged on every store. A listing does not show that.
     - ``found_by`` names the command that has found a store's bad copies.
+    - ``remedy`` says what a person has to do, if the loss does not heal by itself.
+    - ``has_fallback`` means that a recovery still works, from an earlier snapshot.
     """
 
     current: str = ""
@@ -58,6 +64,22 @@ class Damage:
     snapshots: Mapping[str, str] = field(default_factory=dict)
     keys: tuple[str, ...] = ()
     found_by: str = ""
+    remedy: str = ""
+    has_fallback: bool = False
+
+    def unless_on(self, silent: Collection[str], owner: str) -> Damage:
+        """Return the damage without the claim of a loss, if ``silent`` stores may still have the data of ``owner``."""
+        if not silent:
+            return self
+        names = " and ".join(sorted(silent))
+        reason = f"data of {owner} is missing, but may still be on {names}, which did not answer"
+        return replace(
+            self,
+            current=self.current and reason,
+            gone=tuple(replace(each, reason=reason, is_certain=False) for each in self.gone),
+            snapshots=dict.fromkeys(self.snapshots, reason),
+            remedy=self.remedy and f"bring {names} back, and run `threefold store scrub`",
+        )
 
 
 INTACT: Final = Damage()

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -16,8 +17,8 @@ from threefold.storage.quorum.object_keys import WAL
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.absence import absent_objects
-from threefold.storage.vault.chunk_store import Vault
-from threefold.storage.vault.manifest import Manifest, Summary
+from threefold.storage.vault.chunk_store import Catalogue, Vault
+from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
 from threefold.storage.vault.revisions import original
 
 _LOG_GAP: Final = "the stores have lost a part of the log after it"
@@ -47,12 +48,23 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
         return INTACT
     reasons = await search.reasons(summaries)
     if not reasons:
-        return INTACT
+        return _with_lost_manifest(INTACT, catalogue, suspects)
     summaries = (await vault.catalogue()).summaries  # prune deletes a manifest before what it names
     snapshots = {original(each.id): reasons[each.id] for each in summaries if each.id in reasons}
     newest = [original(each.id) for each in usable_snapshots(summaries, extent)[-1:] if each.id in reasons]
     current = f"the newest snapshot is not usable, because {snapshots[newest[0]]}" if newest else ""
-    return Damage(current, tuple(_gone(summaries, reasons)), snapshots, tuple(sorted(search.damaged)))
+    damage = Damage(current, tuple(_gone(summaries, reasons)), snapshots, tuple(sorted(search.damaged)))
+    return _with_lost_manifest(damage.unless_on(search.silent, "the database"), catalogue, suspects)
+
+
+def _with_lost_manifest(damage: Damage, catalogue: Catalogue, suspects: Collection[str]) -> Damage:
+    """Add that the newest snapshot has no readable summary, so that a recovery starts from an earlier one."""
+    newest = max((each.id for each in catalogue.summaries), default="")
+    keys = {snapshot_key(each) for each in catalogue.damaged if each > newest}.intersection(suspects)
+    if damage.current or not keys:
+        return damage
+    current = "the newest snapshot is not usable, because no store has an intact copy of its manifest"
+    return replace(damage, current=current, keys=tuple(sorted({*damage.keys, *keys})), has_fallback=True)
 
 
 def _gone(summaries: Sequence[Summary], reasons: Mapping[str, str]) -> Iterator[Gone]:
@@ -74,6 +86,7 @@ class _Search:
     def __init__(self, vault: Vault, extent: Extent, suspects: frozenset[str]) -> None:
         """Prepare the search without sending a request."""
         self.damaged: set[str] = set()
+        self.silent: set[str] = set()  # the stores that may still have an absent object
         self._vault = vault
         self._extent = extent
         self._suspects = suspects
@@ -92,7 +105,7 @@ class _Search:
         except (Damaged, NotFound):
             return "the stores have lost its manifest"
         keys = manifest.pack_keys()
-        lost = await absent_objects(self._vault.stores, packs.PREFIX, [(key,) for key in keys])
+        lost = await self._absent(packs.PREFIX, [(key,) for key in keys])
         for key in self._suspects.intersection(keys) - lost:
             if await self._lacks_chunks(manifest, key.rpartition("/")[2]):
                 self.damaged.add(key)
@@ -113,7 +126,13 @@ class _Search:
         if summary.part != self._extent.part:
             return ""
         segments = list(expected_segments(self._extent, segment_begin(summary)))
-        absent = await absent_objects(self._vault.stores, WAL, segments)
+        absent = await self._absent(WAL, segments)
         damaged = self._suspects.intersection(key for keys in segments for key in keys) - absent
         self.damaged |= damaged
         return _LOG_GAP if absent or damaged else ""
+
+    async def _absent(self, prefix: str, needed: Iterable[tuple[str, ...]]) -> set[str]:
+        """Return the keys of `absent_objects`, and remember the stores that did not answer."""
+        absent = await absent_objects(self._vault.stores, prefix, needed)
+        self.silent.update(*absent.values())
+        return set(absent)

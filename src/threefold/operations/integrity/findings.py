@@ -18,7 +18,9 @@ def integrity_findings(record: Integrity, sets: Collection[str], stores: Collect
             findings += _of_newest_state(subject, damage, sets, stores)
         elif damage.gone:
             cause = "; ".join(map(describe_gone, damage.gone))
-            findings.append(Finding(f"moments-lost/{subject}", Severity.NOTE, cause, "see `threefold list`"))
+            is_certain = all(each.is_certain for each in damage.gone)
+            remedy = "see `threefold list`" if is_certain else "when all stores answer, run `threefold store scrub`"
+            findings.append(Finding(f"moments-lost/{subject}", Severity.NOTE, cause, remedy))
     return findings
 
 
@@ -26,7 +28,8 @@ def describe_gone(gone: Gone) -> str:
     """Say which moments are gone, and why."""
     ends = {"from": gone.since, "until": gone.until}
     period = " ".join(f"{word} {moment(datetime.fromisoformat(at))}" for word, at in ends.items() if at)
-    return f"moments {period}{'' if gone.until else ' on'} are gone or incomplete: {gone.reason}"
+    state = "are gone or incomplete" if gone.is_certain else "may be unavailable"
+    return f"moments {period}{'' if gone.until else ' on'} {state}: {gone.reason}"
 
 
 def _of_newest_state(subject: str, damage: Damage, sets: Collection[str], stores: Collection[str]) -> Iterator[Finding]:
@@ -34,9 +37,11 @@ def _of_newest_state(subject: str, damage: Damage, sets: Collection[str], stores
     name = subject.partition("/")[2]
     if subject == DATABASE:
         remedy = "a new snapshot is taken automatically; if this stays, run `threefold snapshot`"
-        yield Finding(f"data-lost/{subject}", Severity.CRITICAL, damage.current, remedy, "a recovery would fail")
+        severity = Severity.WARNING if damage.has_fallback else Severity.CRITICAL
+        consequence = "a recovery would take longer" if damage.has_fallback else "a recovery would fail"
+        yield Finding(f"data-lost/{subject}", severity, damage.current, remedy, consequence)
     elif subject.startswith(FILES) and name in sets:
-        remedy = "the files agent stores them again; if this stays, see its log and `threefold verify`"
+        remedy = damage.remedy or "the files agent stores them again; if this stays, see its log and `threefold verify`"
         yield Finding(f"data-lost/{subject}", Severity.CRITICAL, damage.current, remedy, "a recovery would lack files")
     elif subject.startswith(FILES):
         yield Finding(f"moments-lost/{subject}", Severity.NOTE, damage.current, "see `threefold list`")

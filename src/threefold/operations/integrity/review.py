@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Protocol
 
 from threefold.engine.files.lost_content import assess_set
+from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.integrity import (
     DATABASE,
     FILES,
@@ -35,7 +37,21 @@ class Evidence:
     is_complete: bool = False
 
 
-async def review(vault: Vault, warn: Callable[[str], None], evidence: Evidence | None = None) -> None:
+class ConfiguredSet(Protocol):
+    """A set of files in the settings."""
+
+    @property
+    def name(self) -> str:
+        """Return the name of the set."""
+
+    @property
+    def standby(self) -> str:
+        """Return the standby name of its agent."""
+
+
+async def review(
+    vault: Vault, warn: Callable[[str], None], evidence: Evidence | None = None, sets: Collection[ConfiguredSet] = ()
+) -> None:
     """Assess the database and each set of files, and record the results.
 
     A failure does not fail the command that has done its own work: ``warn`` gets the reason.
@@ -45,8 +61,13 @@ async def review(vault: Vault, warn: Callable[[str], None], evidence: Evidence |
         before = await read_integrity(vault.stores, vault.keyring)
         found = {name: INTACT for name, each in before.subjects.items() if each.found_by in evidence.replaces}
         found |= evidence.results
-        for subject in (DATABASE, *(FILES + name for name in await stored_sets(vault.stores, vault.clock))):
-            found[subject] = await _assess(vault, subject, before.of(subject), evidence)
+        reported = await _reported_as_stored(vault, sets)
+        stored = {FILES + name for name in await stored_sets(vault.stores, vault.clock)}
+        if sets:  # forget a set that is neither in the settings nor in the stores
+            known = stored | {FILES + each.name for each in sets}
+            found |= {name: INTACT for name in before.subjects.keys() - known if name.startswith(FILES)}
+        for subject in (DATABASE, *sorted(stored | reported)):
+            found[subject] = await _assess(vault, subject, before.of(subject), evidence, was_stored=subject in reported)
         # An unchanged result is left out, because a healer may have recorded a newer one meanwhile.
         if changed := {subject: damage for subject, damage in found.items() if damage != before.of(subject)}:
             await record_integrity(vault.stores, vault.keyring, vault.clock, changed)
@@ -54,7 +75,17 @@ async def review(vault: Vault, warn: Callable[[str], None], evidence: Evidence |
         warn(f"cannot record for `threefold status` whether stored data is lost: {error.message}")
 
 
-async def _assess(vault: Vault, subject: str, before: Damage, evidence: Evidence) -> Damage:
+async def _reported_as_stored(vault: Vault, sets: Collection[ConfiguredSet]) -> set[str]:
+    """Return the subjects of the sets of which the agent's beacon counts stored files."""
+    names: set[str] = set()
+    for standby in {each.standby for each in sets}:
+        agent, _ = await find_agent(vault.stores, vault.keyring, standby)
+        if agent:
+            names.update(each.name for each in agent.sets if each.files)
+    return {FILES + each.name for each in sets if each.name in names}
+
+
+async def _assess(vault: Vault, subject: str, before: Damage, evidence: Evidence, *, was_stored: bool) -> Damage:
     """Find out what one subject has lost. If the stores cannot tell, a lost object counts as needed now."""
     lost = evidence.lost.get(subject, ())
     suspects = {*lost} if evidence.is_complete else {*lost, *before.keys}
@@ -62,7 +93,7 @@ async def _assess(vault: Vault, subject: str, before: Damage, evidence: Evidence
         if subject == DATABASE:
             return await assess_database(vault, before, suspects)
         stores = SetStores(vault.stores, vault.keyring, vault.clock, subject.removeprefix(FILES))
-        return await assess_set(stores, before, suspects)
+        return await assess_set(stores, before, suspects, was_stored=was_stored)
     except Unavailable:
         if not lost:
             return before

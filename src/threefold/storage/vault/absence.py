@@ -12,11 +12,13 @@ from threefold.storage.stores.store import ObjectStore, list_keys
 from threefold.storage.vault.presence import has_one, presence_of
 
 
-async def absent_objects(stores: Mapping[str, ObjectStore], prefix: str, needed: Iterable[tuple[str, ...]]) -> set[str]:
+async def absent_objects(
+    stores: Mapping[str, ObjectStore], prefix: str, needed: Iterable[tuple[str, ...]]
+) -> dict[str, frozenset[str]]:
     """Return the first key of each needed object that two stores lack and none shows. Raises Unavailable.
 
     Each item of ``needed`` has the possible keys of one object below ``prefix``. The listings only say which objects
-    to ask for by key (invariant 2).
+    to ask for by key (invariant 2). Each key comes with the stores that did not answer, and may still have the object.
     """
     unlisted = set(needed)
     pending = {asyncio.create_task(list_keys(store, prefix)) for store in stores.values() if unlisted}
@@ -32,4 +34,4 @@ async def absent_objects(stores: Mapping[str, ObjectStore], prefix: str, needed:
     for key, where in absent.items():
         if len(where.absent) < QUORUM:
             raise Unavailable(f"too few stores answer whether {key} exists", hint="run `threefold store status`")
-    return set(absent)
+    return {key: where.unknown for key, where in absent.items()}
