@@ -221,3 +221,20 @@ async def test_a_set_without_any_object_is_lost_until_it_has_a_new_name(stores, 
         await running.commit()
     assert await findings_for(renamed, 3) == []
     assert await stored_contents(renamed) == CONTENT | {"c": b"new"}
+
+
+@pytest.mark.parametrize("earlier_runs", [0, 2])
+async def test_a_restart_after_the_loss_of_all_objects_ignores_the_old_run(stores, tmp_path, earlier_runs):
+    for _ in range(earlier_runs):
+        await stores.claim(object_keys.RUNS)
+    async with keeping(stores, tmp_path) as running:
+        for size in range(4):
+            lose(stores, "files/")
+            write_files(tmp_path, {"c": b"old" * size})
+            await running.commit()
+        await findings_for(stores, 3)
+    async with keeping(stores.another(), tmp_path, running.primary, heals=True) as running:
+        write_files(tmp_path, {"c": b"new"})
+        await running.commit()
+        assert await stored_contents(stores.another()) == CONTENT | {"c": b"new"}
+        await healed(stores)

@@ -105,7 +105,7 @@ async def assess_set(
 async def remedy_for_lost_beginning(stores: SetStores) -> str:
     """Say how to store a set again that looks as if it was never stored. Raises Unavailable.
 
-    If the claims of the runs are lost too, a new run would reuse a number, and meet the old run's later entries.
+    If the claims of the runs are lost too, only a listing keeps a new run from reusing a number. A new name is safer.
     """
     has_runs = await stores.listed(object_keys.prefix(object_keys.RUNS, stores.name))
     first = "" if has_runs else "give the set a new name in [[files]], and "

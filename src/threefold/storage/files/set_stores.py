@@ -279,6 +279,8 @@ class SetStores:
         The number is above all that were claimed before, and no other writer gets it. Raises Unavailable.
         """
         number = await self.newest(kind)
+        if not number and kind == object_keys.RUNS:
+            number = await self._reclaim_runs()
         if number:  # its writer may have reached one store only, whose loss would leave a gap
             await self._put_marker(kind, number)
         while not await self._put_marker(kind, number := number + 1):
@@ -291,6 +293,17 @@ class SetStores:
         if self._third_copies:
             await asyncio.wait(self._third_copies, timeout=2 * _ABSENCE_GRACE_S)
         await cancel_and_wait(*self._third_copies)
+
+    async def _reclaim_runs(self) -> int:
+        """Claim again the runs whose entries have outlived all claims, and return the highest, or 0.
+
+        A new run with such a number would take the old entries for its own newest ones.
+        """
+        slots = map(object_keys.parse, await self.listed(object_keys.prefix(object_keys.JOURNAL, self.name)))
+        highest = max((key.number for key in slots if key), default=0)
+        for number in range(highest, 0, -1):  # after an interruption, a listing shows the highest
+            await self._put_marker(object_keys.RUNS, number)
+        return highest
 
     async def _put_marker(self, kind: str, number: int) -> bool:
         """Try to create the claim of a number on two stores, and return False if another writer's claim is there."""
