@@ -7,7 +7,8 @@
 5. `up` ends when the primary shows that these confirm.
 
 After a failure, `up` starts again what no service has taken, and the installation can be repeated. An `up` that runs
-its own PostgreSQL has to end before its service starts, so only the trial precedes that.
+its own PostgreSQL has to end before its service starts, so only the trial precedes that, and
+`wait_for_successor` follows.
 """
 
 from __future__ import annotations
@@ -72,6 +73,23 @@ async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callab
     await stop_up(folder, clock, note)
     hand_over.clear(folder)
     return started
+
+
+async def wait_for_successor(plan: Installation, clock: Clock, note: Callable[[str], None]) -> None:
+    """Wait until the service that runs `up` itself protects, if there is one. Raises ThreefoldError.
+
+    It tells systemd that it has started only after its DRaaS server and files agent confirm (cli/up/own_primary.py).
+    """
+    for unit in _units(plan, Role.UP):
+        note("waiting until the service has started PostgreSQL and protects it")
+        try:
+            await wait_until_started([unit], clock)
+        except ThreefoldError as error:
+            raise ThreefoldError(
+                f"{error.message}; `threefold up` has ended, so the database and the CRM may be down",
+                hint=f"see `journalctl -e -u {unit}`; to go back, run `systemctl stop {unit}`, and `threefold up`",
+            ) from None
+        note("the service protects the database")
 
 
 async def _move_stores(

@@ -19,7 +19,7 @@ from threefold.service import install
 from threefold.service.account import run_threefold
 from threefold.service.install import Installation
 from threefold.service.systemctl import systemd_runs
-from threefold.service.take_over import check_hand_over, take_over
+from threefold.service.take_over import check_hand_over, take_over, wait_for_successor
 from threefold.service.unit_folder import SYSTEM_UNITS
 from threefold.service.units import Runtime, Service
 
@@ -91,6 +91,8 @@ async def _start(plan: Installation, of_up: Path | None, output: Output) -> None
     clock = SystemClock()
     running = await take_over(of_up, plan, clock, output.note) if of_up else []
     await install.start(plan, running, clock, output.note)
+    if of_up:
+        await wait_for_successor(plan, clock, output.note)
     output.note("waiting for the services to start")
     await install.wait_until_started([each.enabled_unit for each in plan.services], clock)
 
