@@ -21,6 +21,7 @@ from threefold.storage.quorum.constants import QUORUM, STORES
 
 # A leader whose last report is older than this is silent. It reports every two seconds.
 LEADER_SILENT_S: Final = 10.0
+_DAY_S: Final = 86400.0
 _EPOCH_BEGINS_S: Final = 5.0
 _VOTING: Final = frozenset({"voting", "behind"})
 
@@ -239,6 +240,8 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
         yield Finding("leader", Severity.UNKNOWN, text, "threefold check", since_s=leader.age_s)
     elif leader.age_s > LEADER_SILENT_S:
         text = f"the DRaaS server does not report{waiting}"
+        if leader.age_s > _DAY_S and not commits.problems:  # the primary does not confirm so long an absence
+            text = "this machine's clock is far ahead of the DRaaS server's, or that server no longer reports"
         severity = Severity.CRITICAL if has_quorum else Severity.UNKNOWN
         yield Finding("leader", severity, text, "threefold protect", since_s=leader.age_s)
     else:

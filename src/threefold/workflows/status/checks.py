@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from typing import Final
 
@@ -13,6 +14,7 @@ from threefold.engine.health.checks import Check, InStatus, reported, updated
 from threefold.kernel.finding import Finding
 from threefold.operations.monitoring.check_runner import attempt
 from threefold.operations.status.recent import RecentAnswers
+from threefold.workflows.clock import MAX_DIFFERENCE_S
 
 _WITH_OWN_REQUESTS: Final = ("store-room", "integrity")  # the others use what the status reads anyway
 
@@ -22,6 +24,13 @@ def without_idle_requests(checks: Sequence[Check]) -> list[Check]:
     return [
         replace(each, in_status=InStatus.TO_CONFIRM) if each.name in _WITH_OWN_REQUESTS else each for each in checks
     ]
+
+
+def with_own_clock(checks: Sequence[Check], leader: LeaderStatus | None, now: datetime) -> list[Check]:
+    """Let the status check this machine's clock if the date of the leader's beacon is far from it."""
+    if leader is None or abs((now - datetime.fromisoformat(leader.at)).total_seconds()) <= MAX_DIFFERENCE_S:
+        return list(checks)
+    return [replace(each, in_status=InStatus.ALWAYS) if each.name == "clock" else each for each in checks]
 
 
 async def read_findings(

@@ -67,7 +67,7 @@ from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 from threefold.workflows.checks.catalogue import checks_of
 from threefold.workflows.checks.context import Context
 from threefold.workflows.idle_leader import wake_for_status
-from threefold.workflows.status.checks import read_findings, without_idle_requests
+from threefold.workflows.status.checks import read_findings, with_own_clock, without_idle_requests
 from threefold.workflows.status.conclusion import UNJUDGED, concluded, is_elsewhere
 from threefold.workflows.status.file_sets import wanted_sets, with_holds, with_restores
 from threefold.workflows.status.left_out import ApplicationsSeen, read_applications, read_stored_sets
@@ -444,6 +444,7 @@ class _Queries:
         context = Context(self._parts, address, records, _COPY_TIMEOUT_S, leader_is_elsewhere=is_elsewhere(leader))
         left_s = max(self._deadline - self._clock.monotonic(), 0.05)
         checks = without_idle_requests(checks_of(context)) if self._memory.is_permanent else checks_of(context)
+        checks = with_own_clock(checks, leader, self._clock.now())
         return await read_findings(checks, leader, self._memory.recent, left_s)
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:

@@ -1,0 +1,28 @@
+"""The status names this machine's clock if that makes the leader seem silent."""
+
+from datetime import datetime, timedelta
+
+import pytest
+
+from tests.support.failover.samples import leader_status
+from threefold.engine.health.checks import Check
+from threefold.engine.health.protection import Commits, assess
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.finding import Finding, Severity
+from threefold.operations.status.recent import RecentAnswers
+from threefold.operations.status.seen import leader_seen
+from threefold.workflows.status.checks import read_findings, with_own_clock
+
+
+@pytest.mark.parametrize(("ahead", "is_named"), [(timedelta(minutes=2), False), (timedelta(days=365), True)])
+async def test_a_beacon_that_seems_very_old_points_to_the_clock(ahead, is_named):
+    async def wrong_clock():
+        return [Finding("clock", Severity.WARNING, "ahead")]
+
+    leader = leader_status()
+    now = datetime.fromisoformat(leader.at) + ahead
+    checks = with_own_clock([Check("clock", "", wrong_clock, ("clock",), every_s=10, of_leader=True)], leader, now)
+    assert bool(await read_findings(checks, leader, RecentAnswers(SystemClock()), 30)) == is_named
+    (reason,) = assess(Commits(()), leader_seen(leader, Unavailable("silent"), now), ()).reasons
+    assert ("clock" in reason.text) == is_named
