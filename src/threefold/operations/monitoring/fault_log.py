@@ -12,6 +12,7 @@ from typing import Final
 
 from threefold.kernel.finding import Finding, Severity
 
+_MAX_SKEW_S: Final = 900.0
 _MAX_ENTRIES: Final = 200  # and the newest entry of each fault
 
 
@@ -29,6 +30,7 @@ class FaultEntry:
     sender: str
     pending: tuple[str, ...]
     critical: bool = False  # earlier releases do not record it
+    happened: float = 0.0  # the time of the event, if a wrong clock has dated the previous entry far later
 
 
 class FaultLog:
@@ -53,11 +55,19 @@ class FaultLog:
     def add(self, finding: Finding, entry_id: str, at: float, sender: str, channels: tuple[str, ...]) -> None:
         """Record a change that happened ``at``. It follows the fault's previous entry even if the clocks differ."""
         before = self.newest().get(finding.id)
-        at = max(at, before.at + 0.001) if before else at
-        since = before.since if before and not finding.is_fault else at
+        position = max(at, before.at + 0.001) if before else at
+        happened = at if position - at > _MAX_SKEW_S else 0.0
+        shown = happened or position
+        since = min(before.since, shown) if before and not finding.is_fault else shown
         fault, text, hint = finding.id, finding.text, finding.remedy
         critical = before.critical if before and not finding.is_fault else finding.severity is Severity.CRITICAL
-        self.merge([FaultEntry(entry_id, fault, finding.is_fault, at, since, text, hint, sender, channels, critical)])
+        self.merge(
+            [
+                FaultEntry(
+                    entry_id, fault, finding.is_fault, position, since, text, hint, sender, channels, critical, happened
+                )
+            ]
+        )
 
     def delivered(self, entry: FaultEntry, channel: str) -> None:
         self.merge([replace(entry, pending=tuple(name for name in entry.pending if name != channel))])

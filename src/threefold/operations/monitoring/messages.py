@@ -42,7 +42,7 @@ class Message:
 
 
 def fault_message(system: str, entry: FaultEntry) -> Message:
-    at, since = (datetime.fromtimestamp(int(each), UTC) for each in (entry.at, entry.since))
+    at, since = (datetime.fromtimestamp(int(each), UTC) for each in (entry.happened or entry.at, entry.since))
     kind = entry.fault.partition("/")[0]
     is_critical = kind in _CRITICAL or (entry.critical and kind != "files")
     severity = "critical" if is_critical else "warning"
