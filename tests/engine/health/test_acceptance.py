@@ -21,6 +21,6 @@ def test_a_key_can_be_copied_into_the_settings():
 
 
 def test_a_key_with_an_unknown_kind_or_set_is_named():
-    wrong = ["lnk:uploads/x", "link:upload/scan", "link:uploads2/*", "uploads", "lookup:up"]
+    wrong = ["lnk:uploads/x", "link:upload/scan", "link:uploads2/*", "lookup:up"]
     right = ["*", "link:*", "link:up*", "open:uploads", "busy:uploads/a.log", "rows:uploads@3", "set:old", "keys:crm"]
-    assert meaningless([*wrong, *right], ["uploads"]) == wrong
+    assert meaningless([*wrong, *right, "own-disk"], ["uploads"]) == wrong

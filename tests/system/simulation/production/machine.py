@@ -98,6 +98,9 @@ class Link:
         self._machine = machine
         self._pause = pause
 
+    async def gives_way(self) -> bool:
+        return False
+
     async def __aenter__(self) -> Self:
         return self
 
