@@ -147,7 +147,7 @@ async def test_check_warns_of_a_receiver_whose_secret_is_missing(tmp_path, monke
 
 async def test_receivers_are_tried_without_a_message(tmp_path, monkeypatch) -> None:
     async def failing() -> list[str]:
-        found = await check_connections(Mock(settings=settings, delivery_failures=dict))
+        found = await check_connections(Mock(settings=settings, delivery_failures=dict, in_leader=False))
         return [each.id.removeprefix("alerts-unreachable/") for each in found]
 
     monkeypatch.setenv("SMTP_PASSWORD", PASSWORD)
