@@ -35,6 +35,6 @@ def test_the_table_of_all_systems_names_each_serious_reason() -> None:
         Finding("snapshot", Severity.WARNING, "no snapshot yet"),
     )
     lines = _reasons(
-        [Mock(system="beta", assessment=Assessment(Protection.UNPROTECTED, False, reasons), drill_faults=())]
+        [Mock(system="beta", assessment=Assessment(Protection.UNPROTECTED, False, reasons), acceptable=())]
     )
     assert [each.text in "".join(lines) for each in reasons] == [True, True, False]

@@ -31,7 +31,13 @@ def _stack(answers: dict[str, Any]) -> Any:
 async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
     monkeypatch: pytest.MonkeyPatch, listed: Any
 ) -> None:
-    lost = {"name": "store S2: answers", "level": "failed", "detail": "S2 cannot be reached", "remedy": ""}
+    lost = {
+        "name": "store S2: answers",
+        "level": "failed",
+        "required": True,
+        "detail": "S2 cannot be reached",
+        "remedy": "",
+    }
     answers = {"check": {"findings": [lost]}, "status": {"log": None, "trouble": "too few answer"}, "list": listed}
 
     monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
