@@ -17,7 +17,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.rate_limit import rate_of
 from threefold.kernel.words import plural, size
 from threefold.operations.integrity.evidence import of_scrub
-from threefold.operations.integrity.review import review
+from threefold.operations.integrity.review import record_failed_run, review
 from threefold.operations.upkeep.inventory import Inventory, take_inventory
 from threefold.operations.upkeep.listing import StoreListing
 from threefold.operations.upkeep.renew import RenewalResult
@@ -42,10 +42,15 @@ async def repair(given: RepairOptions) -> None:
 async def _scrub(given: ScrubOptions | RepairOptions, only: str | None, *, fresh: bool) -> None:
     rate = rate_of(given.rate)
     async with given.open("store") as parts:
+        vault = Vault(parts.stores, parts.keyring, parts.clock)
         with given.output.progress() as progress:
             work = Scrub(parts.stores, parts.keyring, parts.clock, parts.health, progress, bytes_per_second=rate)
-            report = await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
-        vault = Vault(parts.stores, parts.keyring, parts.clock)
+            try:
+                report = await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
+            except Unavailable as error:
+                if only is None:
+                    await record_failed_run(vault, "scrub", error)
+                raise
         await review(vault, given.output.warn, of_scrub(report, only), parts.settings.files)
     facts = {**asdict(report), "unmended": len(report.unmended), "verdict": verdict(report, only)}
     given.output.result(facts, *_human(report, only))

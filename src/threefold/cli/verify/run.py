@@ -23,7 +23,7 @@ from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import plural, sentence, size
 from threefold.operations.integrity.evidence import of_verification
-from threefold.operations.integrity.review import review
+from threefold.operations.integrity.review import record_failed_run, review
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.page_damage import describe
@@ -49,6 +49,8 @@ async def verify(given: VerifyOptions) -> None:
             of_verification(report, deep=given.deep),
             parts.settings.files,
         )
+        if isinstance(log, Unavailable):
+            await record_failed_run(vault, "verify", log)
     problems = [problem_record(each) for each in report.problems]
     facts = {**asdict(report), "problems": problems, "restorable": report.restorable}
     output.result(facts, _table(report), *_marked(report), _problems(report))

@@ -25,6 +25,7 @@ KEY: Final = "beacons/integrity"
 DATABASE: Final = "database"
 OTHER: Final = "other"
 FILES: Final = "files/"
+RUN: Final = "run/"  # followed by a command whose last run could not read what is stored
 STORE: Final = "store/"
 
 _FORMAT: Final = DocumentFormat("integrity", compressed=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from datetime import datetime
 
-from threefold.engine.health.integrity import DATABASE, FILES, OTHER, STORE, Damage, Gone, Integrity
+from threefold.engine.health.integrity import DATABASE, FILES, OTHER, RUN, STORE, Damage, Gone, Integrity
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import moment
 
@@ -48,6 +48,9 @@ def _of_newest_state(subject: str, damage: Damage, sets: Collection[str], stores
     elif subject.startswith(STORE) and name in stores:
         remedy = "run `threefold store scrub`: it repairs the copy, or says why it cannot"
         yield Finding(f"{damage.found_by}-failed/{name}", Severity.WARNING, damage.current, remedy, "a copy is missing")
+    elif subject.startswith(RUN):
+        remedy = "repair what the stores report, then run `threefold store scrub`"
+        yield Finding(f"{name}-failed", Severity.WARNING, damage.current, remedy, "a recovery may fail too")
     elif subject == OTHER:
         yield Finding(
             "scrub-failed", Severity.WARNING, damage.current, "run `threefold store scrub`, and follow its hint"

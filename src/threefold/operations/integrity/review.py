@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
@@ -12,6 +13,7 @@ from threefold.engine.health.integrity import (
     DATABASE,
     FILES,
     INTACT,
+    RUN,
     Damage,
     read_integrity,
     record_integrity,
@@ -73,6 +75,16 @@ async def review(
             await record_integrity(vault.stores, vault.keyring, vault.clock, changed)
     except ThreefoldError as error:
         warn(f"cannot record for `threefold status` whether stored data is lost: {error.message}")
+
+
+async def record_failed_run(vault: Vault, command: str, error: ThreefoldError) -> None:
+    """Record that a scrub or a verification could not read what is stored. A complete scrub ends that finding.
+
+    If the stores take no record either, their outage is reported anyway.
+    """
+    damage = Damage(f"the last {command} could not read what is stored ({error.message})", found_by=command)
+    with suppress(ThreefoldError):
+        await record_integrity(vault.stores, vault.keyring, vault.clock, {RUN + command: damage})
 
 
 async def _reported_as_stored(vault: Vault, sets: Collection[ConfiguredSet]) -> set[str]:

@@ -251,7 +251,7 @@ def _report_missing_copies(
     """
     for name in stores:
         if name in unknown:
-            report.problems.append(_unknown(name, key, "the store does not answer"))
+            report.problems.append(_unknown(name, key, "the store gives an error or no answer"))
         elif name not in on:
             what = f"it is missing or incomplete; {len(on)} of the other stores have it"
             report.problems.append(bad_copy("missing", name, key, what, _MISSING_REMEDY))

@@ -35,7 +35,11 @@ _LOST_REMEDY: Final = "the files agent stores the files that still exist again"
 # What can be wrong with one store's copies: the state in the id, its words, and the remedy.
 _MISSING: Final = ("missing", "missing or incomplete", "`threefold store scrub` copies them from another store")
 _DAMAGED: Final = ("damaged", "damaged", "`threefold store scrub` replaces them from another store")
-_UNKNOWN: Final = ("unknown", "unknown, because the store does not answer", "verify again when the store is back")
+_UNKNOWN: Final = (
+    "unknown",
+    "unknown, because the store gives an error or no answer",
+    "verify again when the store is back",
+)
 
 
 class _RecordingCatalogue(Catalogue):
