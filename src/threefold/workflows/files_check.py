@@ -19,9 +19,9 @@ from threefold.engine.check.files import LocalSet, check_path, check_queries, ch
 from threefold.engine.check.files_survey import Survey
 from threefold.engine.health.acceptance import meaningless, quoted
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
+from threefold.engine.health.files_condition import fault_id
 from threefold.kernel.errors import BadInput
 from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.finding_format import slug
 
 _COPY_THE_KEY: Final = "delete it from [system], or copy the key from the hint of `threefold status`"
 
@@ -75,7 +75,7 @@ async def _check_set(
     if agent and status:
         findings += [
             Finding(
-                f"files-{slug(each.kind)}/{files.name}",
+                fault_id(files.name, each.kind),
                 Severity.WARNING,
                 f"the agent on {agent.host} reported: {each.message}",
                 each.hint,

@@ -95,6 +95,17 @@ async def test_a_new_leader_keeps_the_findings_until_it_has_checked_them(world: 
     assert await world.after(80) == ["room/S1 ended"]
 
 
+@pytest.mark.parametrize(
+    ("then", "messages"), [(replace(FULL, id="room"), ["room began"]), (Finding("room", Severity.UNKNOWN, ""), [])]
+)
+async def test_a_finding_does_not_end_when_it_merges_or_goes_out_of_sight(world: World, then, messages) -> None:
+    leader = Leader(world)
+    leader.answer = [FULL]
+    await world.after(60)
+    leader.answer = [then]
+    assert await world.after(100) == messages
+
+
 async def test_a_request_repeats_the_checks_once(world: World) -> None:
     leader = Leader(world, every_s=3600)
     await world.after(10)

@@ -101,14 +101,18 @@ async def test_a_closed_database_is_reported_once_unless_it_is_postgres(monkeypa
     def session(dsn, dbname=None, **_):
         if dbname:
             raise error
-        return nullcontext(Mock(rows=AsyncMock(return_value=[{"datname": "postgres"}, {"datname": "other"}])))
+        return nullcontext(
+            Mock(rows=AsyncMock(return_value=[{"datname": name, "is_open": True} for name in ("postgres", "other")]))
+        )
 
     for module in (recognition, unlogged):
         monkeypatch.setattr(module, "read_only_session", session)
     context = Mock(accepted=tuple)
     context.settings.alerts.refresh = timedelta(minutes=5)
     assert (await recognition.recognise("dbname=shop")).unseen == unseen
-    assert len(await unlogged.check_databases(context)) == unknown
+    found = await unlogged.check_databases(context)
+    assert {each.severity for each in found} == {Severity.UNKNOWN}
+    assert sum(bool(each.cause) for each in found) == unknown
 
 
 @pytest.mark.parametrize(("second", "faults"), [(None, []), (Unavailable("refused"), ["alerts-unreachable/webhook"])])

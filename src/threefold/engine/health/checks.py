@@ -33,7 +33,8 @@ class Check:
     """One question about a system, and how often the running system asks it.
 
     ``run`` returns the findings, or raises ThreefoldError if it has no answer. If it lacks the answer for only one
-    store or database, it returns a finding of the severity UNKNOWN with that id.
+    store or database, it returns a finding of the severity UNKNOWN with that id. Its cause is "" if another check
+    reports why.
 
     ``kinds`` has the beginnings of the ids that change the state and raise alerts. Any other finding is advice, which
     only `threefold check` shows.

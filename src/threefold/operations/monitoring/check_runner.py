@@ -91,7 +91,11 @@ class CheckRunner:
         for each in (each for each in found.values() if not is_within(each.id, unconfirmed)):
             yield self.unless_accepted(replace(each, severity=Severity.WARNING) if each.is_reminder else each)
         for fault in open_faults:
-            if fault not in found and any(_rules_out(each, fault) for each in self._states):
+            # A finding can merge with others into the id above it, and split again.
+            persists = is_within(fault, found) or any(
+                is_within(each, [fault]) for each in found if found[each].is_fault
+            )
+            if not persists and any(_rules_out(each, fault) for each in self._states):
                 yield Finding(fault, Severity.OK, f"the finding {fault} no longer applies")
 
     def unless_accepted(self, finding: Finding) -> Finding:
@@ -121,7 +125,7 @@ class CheckRunner:
         else:
             unknown = [each for each in found if each.severity is Severity.UNKNOWN]
             state.unknown = [each.id for each in unknown]
-            state.trouble = unknown[0].cause if unknown else ""
+            state.trouble = next((each.cause for each in unknown if each.cause), "")
             state.findings = updated(state.check, state.findings, found)
         state.is_running = False
         feed.checks = self.results()
@@ -157,5 +161,5 @@ def _overdue(state: _State) -> Finding:
 def _rules_out(state: _State, fault: str) -> bool:
     """Decide whether the check's last run would have found this fault."""
     if fault == f"{OVERDUE}/{state.check.name}":
-        return not state.unknown
+        return state.unknown != state.check.kinds and not state.trouble
     return is_within(fault, state.check.kinds) and not is_within(fault, state.unknown)

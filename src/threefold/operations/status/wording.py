@@ -152,6 +152,8 @@ def systems_summary(states: Iterable[str]) -> str:
 def rpo_text(status: ProtectionStatus) -> str:
     """What a disaster would lose now."""
     if status.assessment.protected and not status.applications:
+        if any(each.kind == "unlogged-tables" for each in status.assessment.reasons):
+            return "0 for ordinary tables: the rows of unlogged ones would be lost"
         return f"0: no confirmed change would be lost{_except_accepted(status)}"
     if status.assessment.goes_on:
         return "all that was saved since work went on unprotected"

@@ -82,7 +82,7 @@ async def _answer(check: Check, primary: asyncio.Task[PrimaryAddress]) -> Sequen
     if isinstance(found, str):
         found = [Finding(check.name, Severity.UNKNOWN, found)]
     known = [each for each in found if each.severity is not Severity.UNKNOWN]
-    if unknown := [each for each in found if each.severity is Severity.UNKNOWN]:
+    if unknown := [each for each in found if each.severity is Severity.UNKNOWN and each.cause]:
         cause = f"it is unknown whether {check.question} ({unknown[0].cause})"
         known.append(Finding(f"{OVERDUE}/{check.name}", Severity.UNKNOWN, cause, unknown[0].remedy, subject=check.name))
     return known

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import Final
 
 from threefold.engine.health.acceptance import accept_hint, accepts
@@ -15,8 +16,8 @@ from threefold.workflows.checks.context import Context
 KIND: Final = "unlogged-tables"
 _MAX_NAMED: Final = 3
 _DATABASES: Final = """
-SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND has_database_privilege(oid, 'CONNECT')
- ORDER BY 1
+SELECT datname, has_database_privilege(oid, 'CONNECT') AS is_open FROM pg_database
+ WHERE datallowconn AND NOT datistemplate ORDER BY 1
 """
 _TABLES: Final = (
     "SELECT oid::regclass::text AS name FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1"
@@ -29,16 +30,18 @@ async def check_databases(context: Context) -> list[Finding]:
     # The alert needs two looks: an import often has such a table for a short time.
     delay_s = 1.5 * context.settings.alerts.refresh.total_seconds()
     async with read_only_session(dsn, timeout_s=context.timeout_s) as sql:
-        databases = [row["datname"] for row in await sql.rows(_DATABASES)]
-    for database in databases:
+        databases = {row["datname"]: row["is_open"] for row in await sql.rows(_DATABASES)}
+    for database, is_open in databases.items():
+        unknown = Finding(_id_of(database), Severity.UNKNOWN, "")  # the check `applications` reports a closed one
+        if not is_open:
+            found.append(unknown)
+            continue
         try:
             async with read_only_session(dsn, dbname=database, timeout_s=context.timeout_s) as sql:
                 tables = [row["name"] for row in await sql.rows(_TABLES)]
         except ThreefoldError as error:
-            if is_refusal(error):  # the check `applications` reports a closed database
-                continue
-            unknown = Finding(f"{KIND}/{database}", Severity.UNKNOWN, f"database {database}: {error.message}")
-            found += [] if accepts(context.accepted(), unknown) else [unknown]
+            is_expected = is_refusal(error) or accepts(context.accepted(), unknown)
+            found.append(unknown if is_expected else replace(unknown, cause=f"database {database}: {error.message}"))
         else:
             found += of_tables(database, tables, context.accepted(), delay_s)
     return found
@@ -53,7 +56,7 @@ def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], d
         return Finding(name, Severity.WARNING, cause, remedy, consequence, "unlogged tables", min_delay_s=delay_s)
 
     single = {
-        each: finding(f"{KIND}/{database}/{each}", f"table {each} in database {database} is unlogged", each)
+        each: finding(f"{_id_of(database)}/{each}", f"table {each} in database {database} is unlogged", each)
         for each in tables
     }
     new = [table for table, each in single.items() if not accepts(accepted, each)]
@@ -61,4 +64,9 @@ def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], d
     if len(new) <= _MAX_NAMED:
         return [*(single[table] for table in new), *known]
     cause = f"{len(new)} tables in database {database} are unlogged ({', '.join(new[:_MAX_NAMED])}, ...)"
-    return [finding(f"{KIND}/{database}", cause, new[0]), *known]
+    return [finding(_id_of(database), cause, new[0]), *known]
+
+
+def _id_of(database: str) -> str:
+    """Return the id for a database. A slash in its name would put it below another database's id."""
+    return f"{KIND}/{database.replace('/', '%2F')}"
