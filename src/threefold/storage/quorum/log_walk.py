@@ -144,7 +144,7 @@ class IncompleteStore(Damaged):
     """The only store that is read lacks a part of the log. Other stores may have it."""
 
 
-def walk(
+def walk(  # noqa: C901 - a protocol step, easier to verify in one function
     scope: Scope, head: SlotView, judge: Judge, barrier: Barrier | None = None, *, up_to_damage: bool = False
 ) -> Procedure[LogState]:
     """Read the log from its newest segment to its end, given slot 0 of its newest epoch (``head``).
@@ -181,6 +181,8 @@ def walk(
         if whole and (again is None or (reached is not None and again.position <= reached)):
             cache_settled(scope, segment, path)
             return _log_state(history, head, segment, path, scope.decisive)
+        if missing and again == segment and unexplained:
+            again = yield from _after_gap(scope, history, timeline, segment)
         unexplained = unexplained + 1 if again == segment else 0
         error = Damaged(damage, hint=DAMAGED_LOG_HINT) if damage else None
         if missing and scope.thorough and unexplained >= _MAX_SEGMENT_CHECKS:
@@ -208,6 +210,8 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
         except TrimmedError as trimmed:
             # An old leader may still be moving settled entries into segments.
             again = yield from _newest(scope, part.spans, timeline, segment, part.end)
+            if again == segment and missing_since:
+                again = yield from _after_gap(scope, part.spans, timeline, segment)
             missing_since = missing_since + 1 if again == segment else 0
             if trimmed.damage and again == segment:
                 raise Damaged(trimmed.damage, hint=DAMAGED_LOG_HINT) from None
@@ -218,6 +222,18 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
             segment = again
         else:
             return LogState(part.spans, timeline, part.end, segment, tuple(path.recent), (), tuple(path.damaged))
+
+
+def _after_gap(scope: Scope, history: History, timeline: int, segment: SegmentAt | None) -> Procedure[SegmentAt | None]:
+    """Return the newest segment after some that all stores have lost, or else ``segment``.
+
+    The search by key ends at such a gap, although a later snapshot needs only the log after it. The gap of a single
+    store is not passed, because the other stores may have the whole log.
+    """
+    if segment is None or scope.decisive < QUORUM:
+        return segment
+    listed = yield from _newest(scope, history, timeline, None, None)
+    return listed if listed is not None and listed.position > segment.position else segment
 
 
 def _missing_error(scope: Scope, key: str) -> Damaged:
@@ -232,12 +248,12 @@ def _missing_error(scope: Scope, key: str) -> Damaged:
 
 
 def _newest(
-    scope: Scope, history: History, newest_timeline: int, known: SegmentAt | None, at: Lsn
+    scope: Scope, history: History, newest_timeline: int, known: SegmentAt | None, at: Lsn | None
 ) -> Procedure[SegmentAt | None]:
     """Find the newest segment of the newest timeline that has segments, or return None if the log has no segment.
 
     The search starts from ``known``, a segment that was found before, or else from ``at``, an LSN of the newest
-    timeline.
+    timeline. Without both, it starts from a listing.
     """
     timelines = list(dict.fromkeys([newest_timeline, *(span.timeline for span in reversed(history))]))
     for timeline in timelines:

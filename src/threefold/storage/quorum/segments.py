@@ -2,7 +2,8 @@
 
 The segments of a timeline are written in order, and the next one starts only when the current one is on two stores. So
 the newest one is found by key: start from an existing segment, and go forward until enough stores say that the next one
-is absent. A listing only gives the segment to start from (invariant 2).
+is absent. A listing only gives the segment to start from (invariant 2). Any existing one will do, so the search can
+start again after a segment that all stores have lost.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from threefold.storage.quorum.list_procedure import list_on_stores
 from threefold.storage.quorum.objects import HEADER_BYTES, Header, ObjectKind
 from threefold.storage.quorum.requests import Answer, Answers, FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.slot_view import GRACE_S, Scope, decode_answer
-from threefold.storage.stores.store import ABSENT, ListedObject
+from threefold.storage.stores.store import ABSENT, ListedObject, Unreadable
 
 RETRY_PAUSE_S = 0.2
 _SINGLE_STEPS = 8  # the search for the newest segment finds this many one by one before its steps grow
@@ -58,19 +59,24 @@ def newest_segment(
     """
     newest = known
     if newest is None and at is not None:
-        newest = yield from _segment(scope, timeline, segment_of(scope, at))
+        newest = yield from _segment(scope, timeline, segment_of(scope, at), or_later=True)
     if newest is None:
-        for number in (yield from _hints(scope, timeline)):
-            newest = yield from _segment(scope, timeline, number)
-            if newest is not None:
-                break
-        else:
-            return None
+        newest = yield from _listed_segment(scope, timeline)
+    if newest is None:
+        return None
     newest = yield from _last_segment(scope, newest)
     if not (yield from _usable(scope, newest)):
         # The writer failed after the first copy, and that copy is damaged. Its entries were never trimmed.
         newest = yield from _segment(scope, timeline, newest.number - 1)
     return newest
+
+
+def _listed_segment(scope: Scope, timeline: int, after: int = -1) -> Procedure[SegmentAt | None]:
+    """Return the last segment that a store lists, if it exists and its number is above ``after``."""
+    for number in (yield from _hints(scope, timeline)):
+        if number > after and (found := (yield from _segment(scope, timeline, number))):
+            return found
+    return None
 
 
 def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
@@ -80,7 +86,7 @@ def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
     """
     step, found = 1, 0
     while step:
-        following = yield from _segment(scope, newest.timeline, newest.number + step)
+        following = yield from _segment(scope, newest.timeline, newest.number + step, or_later=True)
         if following is None:
             step //= 2
         else:
@@ -89,10 +95,11 @@ def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
     return newest
 
 
-def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | None]:  # noqa: C901, RUF100 - a protocol step, easier to verify in one function
+def _segment(scope: Scope, timeline: int, number: int, *, or_later: bool = False) -> Procedure[SegmentAt | None]:  # noqa: C901, RUF100 - a protocol step, easier to verify in one function
     """Look up a segment by reading its header, and return None if enough stores say that it is absent.
 
-    A reader (`Scope.thorough`) gets Damaged if all stores answer and none has a valid header. A leader keeps trying.
+    If all stores answer and none has a valid header, ``or_later`` accepts a later segment. Without one, a reader
+    (`Scope.thorough`) gets Damaged, and a leader keeps trying.
     """
     key = object_keys.segment_key(timeline, number)
     requests = tuple(Read(store, key, HEADER_BYTES) for store in scope.stores)
@@ -124,7 +131,10 @@ def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | 
                 if found is not None:
                     return SegmentAt(timeline, number, found.start, found.end, found.epoch, found.slot)
             return None
-        if scope.thorough and absent(answers) + sum(isinstance(each, bytes) for each in answers.values()) == STORES:
+        lost_on = absent(answers) + sum(isinstance(each, bytes | Unreadable) for each in answers.values())
+        if or_later and lost_on == len(requests) and (later := (yield from _listed_segment(scope, timeline, number))):
+            return later
+        if scope.thorough and lost_on == STORES:
             raise Damaged(f"{key} is damaged, and no store has an undamaged copy", hint="recover to an earlier point")
         yield Pause(RETRY_PAUSE_S)
 

@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.storage.stores.store import Gone, ObjectStore, Unknown
+from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable
 
 T = TypeVar("T")
 
@@ -176,6 +176,8 @@ class Reader:
         """
         began = self._clock.monotonic()
         answer = await self._stores[name].read(key, start=start, length=length)
+        if isinstance(answer, Unreadable):
+            return Damaged(answer.reason)
         if isinstance(answer, Unknown):
             self._measured_rate[name] = 4 * self._rate(name)
         if not isinstance(answer, bytes):

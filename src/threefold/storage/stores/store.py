@@ -57,7 +57,7 @@ class Full(Unknown):
 class Unreadable(Unknown):
     """The store reports that its copy of the object is damaged.
 
-    Readers treat this like any unknown answer. A scrub and the search for lost content count the copy as damaged.
+    It never counts as absent. Where a reader tells damage from an outage, the copy counts as damaged.
     """
 
 
