@@ -26,8 +26,10 @@ class WrongClock(ManualClock):
     ("days", "today", "is_trusted", "expected"),
     [
         ([1, 2, 3, 4, 5, 371, 372], 372, False, [3, 4, 5, 371, 372]),  # ahead, and no store can tell
-        ([1, 2, 3, 4, 5, 371, 372], 372, True, [5, 371, 372]),  # a real pause
-        ([1, 2, 3, 4, -360, 6, 7], 7, True, [4, -360, 6, 7]),  # was behind
+        ([1, 2, 3, 4, 5, 371, 372], 372, True, [3, 4, 5, 371, 372]),  # stores in containers share the clock
+        ([4, 5, 371, 372, 373, 374], 374, True, [371, 372, 373, 374]),  # the pause has left the window
+        ([1, 2, 3, 4, -360, 6, 7], 7, True, [1, 2, 3, 4, -360, 6, 7]),  # was behind
+        ([1, 2, 3, 4, -360, 6, 7, 8, 9], 9, True, [6, 7, 8, 9]),
         ([1, 367, 3, 4, 5, 6, 7], 7, True, [4, 5, 6, 7]),  # was ahead
         ([1, 2, -9, -8, -7, -6, -5], -5, False, [1, 2, -8, -7, -6, -5]),  # is behind
         ([7, 14, 21, 28, 35], 35, False, [28, 35]),  # weekly snapshots

@@ -7,7 +7,8 @@ Prune deletes:
   recovered) never makes an older one redundant, and is kept itself while it is within the retention window. A pack
   counts as lost only if all three stores, queried by key, report it absent. If fewer than two stores are known to hold
   a pack, or a segment between the snapshot's start and stop, the snapshot is *endangered*: it is kept like any other,
-  but nothing is deleted on account of it (invariant 7: a timeout is not an absence).
+  but nothing is deleted on account of it (invariant 7: a timeout is not an absence). The same holds for a snapshot
+  in which a scrub has found damage (health/integrity.py).
 - *Earlier revisions* of a snapshot (vault/revisions.py), once a later revision is usable and complete on every store
   with a complete listing, and its manifest was read back from each of them. So a revision is deleted only from as many
   stores as hold its replacement. Until then all revisions stay. Retention counts them as one snapshot.

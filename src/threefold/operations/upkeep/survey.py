@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from threefold.engine.health.integrity import DATABASE, read_integrity
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.kernel.clock import Clock
@@ -38,7 +39,7 @@ from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.manifest import Manifest, Summary, decode, snapshot_key
 from threefold.storage.vault.presence import has_one, presence_of
 from threefold.storage.vault.retention import RetentionPolicy
-from threefold.storage.vault.revisions import by_original
+from threefold.storage.vault.revisions import by_original, original
 
 # Prune lists and deletes in this order. Its safety needs the manifests first.
 PREFIXES: Final = sorted(prefixes_with(Care.PRUNE), key=lambda prefix: prefix != "snapshots")
@@ -106,10 +107,12 @@ class Surveyor:
         self._confirmed -= {name for names in by_original(packs_of).values() if len(names) > 1 for name in names}
         whole = self._stores.keys() - silent.keys()
         unusable = {name: why for name, summary in summaries.items() if (why := _unusable(summary, extents))}
+        damaged = (await read_integrity(self._stores, self._keyring)).of(DATABASE).snapshots
         endangered = {
             name
             for name, keys in packs_of.items()
-            if _listed_by_too_few(keys, listed["packs"], whole)
+            if original(name) in damaged
+            or _listed_by_too_few(keys, listed["packs"], whole)
             or not others_delete.isdisjoint({*keys, snapshot_key(name)})
             or wal_begin(summaries[name]) < log_deleted_to.get(summaries[name].part, 0)
         }

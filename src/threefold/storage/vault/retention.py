@@ -14,8 +14,9 @@ snapshot or now, whichever is *earlier*. So no snapshot expires because a clock 
 are taken.
 
 The rules are applied to the recorded dates and to corrected ones (dating.py), and a snapshot stays if either keeps it.
-If no other machine confirms this one's clock, a long pause between snapshots does not count for the window, and
-snapshots that are dated in the future stay: it may be the present date that is wrong.
+A sudden long pause between snapshots does not count for the window: it may be a jump of a clock that the stores share.
+If no other machine confirms this one's clock, snapshots that are dated in the future stay: it may be the present date
+that is wrong.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def window_begin(usable: Sequence[Summary], policy: RetentionPolicy, now: dateti
     """Return the time at which the window for point-in-time recovery starts. ``usable`` must not be empty."""
     oldest_first = sorted(usable, key=_sort_key)
     begin = min(now, oldest_first[-1].stopped) - policy.pitr
-    return begin if policy.trusts_clock else min(begin, begin_despite_jumps(oldest_first, policy.pitr))
+    return min(begin, begin_despite_jumps(oldest_first, policy.pitr))
 
 
 def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> dict[str, str]:
