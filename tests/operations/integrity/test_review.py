@@ -6,29 +6,31 @@ from datetime import timedelta
 import pytest
 
 from tests.support.storage.file_history import SilentStore
+from tests.support.storage.pruning import DAY, history, prune
 from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, T0, create_stored_data, keys_of
 from threefold.engine.health.integrity import DATABASE, KEY, Damage, read_integrity, record_integrity
 from threefold.engine.health.integrity_signal import POLL_S, keep_healed
 from threefold.engine.recover.plan.log import open_quorum_log
 from threefold.engine.recover.verification.verify import verify_stored
+from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.integrity.evidence import of_scrub, of_verification
 from threefold.operations.integrity.findings import describe_gone, integrity_findings
-from threefold.operations.integrity.review import review
+from threefold.operations.integrity.review import record_failed_run, review
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
-async def findings_after(command, here, warn=pytest.fail):
+async def findings_after(command, here, warn=pytest.fail, *, deep=True):
     evidence = None
     if command == "scrub":
         evidence = of_scrub(await scrub(here), None)
     elif command == "verify":
         log = await open_quorum_log(here.stores, KEYRING, CLOCK, lambda _: None)
-        evidence = of_verification(await verify_stored(here.vault(), log, NoProgress(), deep=True), deep=True)
+        evidence = of_verification(await verify_stored(here.vault(), log, NoProgress(), deep=deep), deep=deep)
     await review(here.vault(), warn, evidence)
     return [each.id for each in integrity_findings(await read_integrity(here.stores, KEYRING), (), NAMES)]
 
@@ -86,17 +88,40 @@ async def test_what_a_silent_store_may_have_is_not_called_lost(prefix):
     assert await findings_after("snapshot", here) == []
 
 
+@pytest.mark.parametrize("command", ["scrub", "verify"])
 @pytest.mark.parametrize("kept_bytes", [20, -1])
-async def test_a_damaged_newest_manifest_is_a_finding_until_the_next_snapshot(kept_bytes):
+async def test_a_damaged_newest_manifest_is_a_finding_until_the_next_snapshot(kept_bytes, command):
     here = await create_stored_data()
     start = (await here.vault().catalogue()).summaries[-1].start
     key = keys_of(here.stores, "snapshots")[-1]
     for store in here.stores.values():
         store.objects[key] = store.objects[key][:kept_bytes]
-    assert await findings_after("scrub", here) == ["data-lost/database"]
+    assert await findings_after(command, here) == ["data-lost/database"]
     assert await findings_after("snapshot", here) == ["data-lost/database"]
     await here.snapshot(at=T0 + timedelta(days=3), start=Lsn(start + 300), stop=Lsn(start + 400))
     assert await findings_after("snapshot", here) == []
+
+
+@pytest.mark.parametrize("command", ["scrub", "verify"])
+async def test_a_failed_run_is_a_finding_until_the_next_one_works(command):
+    here = await create_stored_data()
+    await record_failed_run(here.vault(), command, Unavailable("no answer"))
+    assert await findings_after("snapshot", here) == [f"{command}-failed"]
+    assert await findings_after(command, here, deep=False) == []
+
+
+async def test_a_log_that_ends_before_a_snapshot_is_lost():
+    here = await create_stored_data()
+    newest = (await here.vault().catalogue()).summaries[-1]
+    await here.snapshot(at=T0 + timedelta(days=3), start=newest.stop, stop=Lsn(newest.stop + 2**30))
+    assert await findings_after("snapshot", here) == ["data-lost/database"]
+
+
+async def test_a_damaged_snapshot_replaces_no_intact_one_in_a_prune():
+    here = await history(8)
+    kept = (await prune(here, T0 + 8 * DAY)).kept
+    await record_integrity(here.stores, KEYRING, CLOCK, {DATABASE: Damage(snapshots={min(kept): "damaged"})})
+    assert min((await prune(here, T0 + 8 * DAY)).kept) < min(kept)
 
 
 async def test_two_writers_keep_each_others_results():

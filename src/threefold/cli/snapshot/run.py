@@ -33,7 +33,7 @@ from threefold.engine.snapshot.server_link import ServerLink, StandbyUnavailable
 from threefold.engine.snapshot.server_record import record_server
 from threefold.engine.snapshot.settled import until_settled
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import duration, size
@@ -71,13 +71,18 @@ async def snapshot(given: SnapshotOptions) -> None:
         pace = Pace(parts.clock, rate, read_rate)
         async with await _connect(dsn) as primary, pace.commits_first(enabled=limits.commits_first):
             await require_production(parts, "take a snapshot")
-            with output.progress() as progress:
-                vault = Vault(parts.stores, parts.keyring, parts.clock, note=progress.note)
-                job = _Job(given, parts, vault, leader, primary, dsn, progress, pace)
-                from_standby = await job.from_standby(active_site.site)
-                taken = from_standby or await job.take(primary, dsn)
-                await check_membership(parts)
-                locked = await _lock(parts, vault, taken.summary.id) if parts.settings.locks.period else None
+            try:
+                with output.progress() as progress:
+                    vault = Vault(parts.stores, parts.keyring, parts.clock, note=progress.note)
+                    job = _Job(given, parts, vault, leader, primary, dsn, progress, pace)
+                    from_standby = await job.from_standby(active_site.site)
+                    taken = from_standby or await job.take(primary, dsn)
+                    await check_membership(parts)
+                    locked = await _lock(parts, vault, taken.summary.id) if parts.settings.locks.period else None
+            except ThreefoldError as error:
+                if isinstance(error.__cause__ or error, Damaged):
+                    await _look_for_lost_data(parts, output.warn)
+                raise
         await keep_reserves(parts.stores)
         await _look_for_lost_data(parts, output.warn)
     for name, why in locked.why.items() if locked else ():

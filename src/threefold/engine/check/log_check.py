@@ -17,7 +17,7 @@ from threefold.engine.protect.comparison import Comparison, HeldBack, compare
 from threefold.engine.protect.continuity import Continuation, NewPart
 from threefold.engine.protect.log_init import is_uninitialised, open_or_create_log
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.keys import Keyring
@@ -75,6 +75,10 @@ async def check_log(
         lost = await invalidated(primary.dsn, primary.slot)
     except (BadInput, Refused, HeldBack, Barred) as error:
         return LogCheck(Finding("log-refused", Severity.CRITICAL, error.message, error.hint, subject=_NAME))
+    except Damaged as error:
+        cause = f"the log is unreadable ({error.message})"
+        remedy = "run `threefold store scrub`, and then see `threefold status`"
+        return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, remedy, "a recovery would fail", _NAME))
     except MembershipChangedError:
         cause = "a store is being replaced: check the log again when that is finished"
         return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))

@@ -3,6 +3,7 @@
 A scrub, a verification and each snapshot bring it up to date. The checks turn it into findings, `threefold list` names
 the moments that are gone, and the DRaaS server and the files agent send again what production still has. Safety does
 not depend on it (invariant 2): a wrong record causes a needless upload or a wrong finding, and deletes nothing.
+Prune only keeps more for it: a snapshot that it names replaces no other.
 """
 
 from __future__ import annotations

@@ -15,6 +15,7 @@ from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
 from threefold.storage.quorum.object_keys import WAL
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
+from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.absence import absent_objects
 from threefold.storage.vault.chunk_store import Catalogue, Vault
@@ -22,6 +23,10 @@ from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
 from threefold.storage.vault.revisions import original
 
 _LOG_GAP: Final = "the stores have lost a part of the log after it"
+_LOG_REMEDY: Final = (
+    "keep the DRaaS server running: it takes a new snapshot. If this stays, try `threefold store unhide`, "
+    f"or begin a new log: {NEW_LOG_PAGE}"
+)
 
 
 async def assess_database(vault: Vault, before: Damage, suspects: Collection[str]) -> Damage:
@@ -30,6 +35,8 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
     ``suspects`` has the keys of objects that may be damaged on every store. All manifests are read only if there is
     a sign of a loss in a sample: the oldest snapshot, which a lifecycle rule affects first, and the newest two.
     """
+    catalogue = await vault.catalogue()  # first, so that an intact log reaches the end of each of these snapshots
+    summaries = catalogue.summaries
     try:
         extent = await read_extent(vault.stores, vault.keyring, vault.clock, hurried=True)
     except UnknownMasterKey:
@@ -37,10 +44,11 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
     except NotFound:
         return before  # the protection reports that there is no log
     except Damaged as error:
-        return Damage(f"the log is unreadable ({error.message})", keys=tuple(sorted(suspects)))
+        return Damage(f"the log is unreadable ({error.message})", keys=tuple(sorted(suspects)), remedy=_LOG_REMEDY)
+    if any(_is_beyond(extent, each) for each in summaries):
+        cause = f"the stores have lost the log after {extent.end}"
+        return Damage(cause, keys=tuple(sorted(suspects)), remedy=_LOG_REMEDY)
     search = _Search(vault, extent, frozenset(suspects))
-    catalogue = await vault.catalogue()
-    summaries = catalogue.summaries
     if catalogue.damaged and not usable_snapshots(summaries, extent):
         return Damage("no snapshot has a readable manifest", keys=tuple(sorted(suspects)))
     sample = [*summaries[:1], *summaries[1:][-2:]]
@@ -55,6 +63,12 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
     current = f"the newest snapshot is not usable, because {snapshots[newest[0]]}" if newest else ""
     damage = Damage(current, tuple(_gone(summaries, reasons)), snapshots, tuple(sorted(search.damaged)))
     return _with_lost_manifest(damage.unless_on(search.silent, "the database"), catalogue, suspects)
+
+
+def _is_beyond(extent: Extent, snapshot: Summary) -> bool:
+    """Decide whether a snapshot ends after the log. Its WAL was on two stores before its manifest was written."""
+    is_same_line = (snapshot.part, snapshot.timeline) == (extent.part, extent.timeline)
+    return is_same_line and snapshot.system_identifier == extent.system_identifier and snapshot.stop > extent.end
 
 
 def _with_lost_manifest(damage: Damage, catalogue: Catalogue, suspects: Collection[str]) -> Damage:
@@ -88,7 +102,7 @@ class _Search:
         self.damaged: set[str] = set()
         self.silent: set[str] = set()  # the stores that may still have an absent object
         self._vault = vault
-        self._extent = extent
+        self._extents: dict[int, Extent | None] = {extent.part: extent}  # by part; None for an unreadable one
         self._suspects = suspects
 
     async def reasons(self, summaries: Collection[Summary]) -> dict[str, str]:
@@ -122,14 +136,28 @@ class _Search:
         return bool(chunks)
 
     async def _lost_log(self, summary: Summary) -> str:
-        """Say whether the log after a snapshot of the newest part has a gap, or return ""."""
-        if summary.part != self._extent.part:
-            return ""
-        segments = list(expected_segments(self._extent, segment_begin(summary)))
+        """Say whether the log after a snapshot has a gap, or return ""."""
+        if (extent := await self._extent_of(summary.part)) is None:
+            return _LOG_GAP
+        segments = list(expected_segments(extent, segment_begin(summary)))
         absent = await self._absent(WAL, segments)
         damaged = self._suspects.intersection(key for keys in segments for key in keys) - absent
         self.damaged |= damaged
         return _LOG_GAP if absent or damaged else ""
+
+    async def _extent_of(self, part: int) -> Extent | None:
+        """Read a part of the log once. Returns None if it is damaged."""
+        if part not in self._extents:
+            vault = self._vault
+            try:
+                self._extents[part] = await read_extent(
+                    vault.stores, vault.keyring, vault.clock, hurried=True, part=part
+                )
+            except UnknownMasterKey:
+                raise
+            except (Damaged, NotFound):
+                self._extents[part] = None
+        return self._extents[part]
 
     async def _absent(self, prefix: str, needed: Iterable[tuple[str, ...]]) -> set[str]:
         """Return the keys of `absent_objects`, and remember the stores that did not answer."""

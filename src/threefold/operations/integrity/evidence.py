@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from threefold.engine.health.integrity import DATABASE, FILES, OTHER, STORE, Damage
+from threefold.engine.health.integrity import DATABASE, FILES, INTACT, OTHER, RUN, STORE, Damage
 from threefold.engine.recover.verification.findings import store_of
 from threefold.engine.recover.verification.verify import VerifyReport
 from threefold.kernel.words import plural
@@ -39,6 +39,8 @@ def of_verification(report: VerifyReport, *, deep: bool) -> Evidence:
         for each in report.problems
         if each.kind == "copy-damaged" and each.subject not in report.lost
     }
+    if report.wal_end is not None:
+        results[f"{RUN}verify"] = INTACT
     has_read_all = deep and all(each.kind != "copy-unknown" for each in report.problems)
     return Evidence(_by_subject(report.lost), results, ("verify",) if has_read_all else ())
 

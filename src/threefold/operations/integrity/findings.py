@@ -36,7 +36,7 @@ def _of_newest_state(subject: str, damage: Damage, sets: Collection[str], stores
     """Yield the finding for damage that is not healed. That of a former set or store is no fault."""
     name = subject.partition("/")[2]
     if subject == DATABASE:
-        remedy = "a new snapshot is taken automatically; if this stays, run `threefold snapshot`"
+        remedy = damage.remedy or "a new snapshot is taken automatically; if this stays, run `threefold snapshot`"
         severity = Severity.WARNING if damage.has_fallback else Severity.CRITICAL
         consequence = "a recovery would take longer" if damage.has_fallback else "a recovery would fail"
         yield Finding(f"data-lost/{subject}", severity, damage.current, remedy, consequence)

@@ -78,7 +78,7 @@ async def review(
 
 
 async def record_failed_run(vault: Vault, command: str, error: ThreefoldError) -> None:
-    """Record that a scrub or a verification could not read what is stored. A complete scrub ends that finding.
+    """Record that a scrub or a verification could not read what is stored, until a later one can.
 
     If the stores take no record either, their outage is reported anyway.
     """
