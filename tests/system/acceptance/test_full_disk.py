@@ -10,6 +10,8 @@ from tests.support.full_disk import fill
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, cluster, small_disk
 from tests.support.sites.lost_site import machine
+from tests.support.sites.protect_process import site
+from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, midday_zone, until
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.setup.home import Home
@@ -62,3 +64,18 @@ async def test_the_protection_and_the_limit_go_on(tmp_path):
                 assert servers(home.folder) == []
             finally:
                 stop_guard(home.settings)
+
+
+async def test_the_agent_of_a_large_set_confirms_commits_without_room_for_its_list():
+    with small_disk(1) as disk:
+        fill(disk)
+        async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
+            deep = "/".join(["d" * 200] * 8)  # long paths make a list above SQLite's cache from few files
+            write_files(here.home / "uploads", {f"{deep}/{number}": b"" for number in range(7000)})
+            here.configure(more='[[files]]\nname = "uploads"\npath = "uploads"\n')
+            await here.protect()
+            agent = here.run("files", "run", log="agent", env={"TMPDIR": str(disk)}, forked=False)
+            await agent.wait_for_output("cannot keep the list of the files")
+            await agent.wait_for_output("files stored")
+            write_files(here.home / "uploads", {"offer": b"text"})
+            await asyncio.wait_for(here.primary.sql("CREATE TABLE confirmed ()"), HANG_S)

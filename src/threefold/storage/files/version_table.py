@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, count, groupby, islice, starmap
 from operator import itemgetter
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.storage.files import version as versions
@@ -19,7 +19,8 @@ Page = tuple[list[bytes], list[bytes]]  # the sort keys and the records of some 
 _PAGE: Final = 1000
 _ROWS_IN_INSERT: Final = 50  # each smaller number is another statement in the cache of 128
 _INODE: Final = f"substr(record, {versions.INODE_AT + 1}, 8)"
-_SETTINGS: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA temp_store = FILE;"
+_SETTINGS: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;"
+_DISK_ERRORS: Final = ("SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN")
 _SCHEMA: Final = """
 PRAGMA page_size = 16384;
 PRAGMA cache_size = -16000;
@@ -31,14 +32,18 @@ CREATE TABLE chunks (name BLOB PRIMARY KEY, container, offset, stored, size) WIT
 class Scratch:
     """A temporary SQLite database. Its methods raise ThreefoldError if its file cannot be used.
 
-    It is thread-safe: no cursor stays open between calls.
+    It is thread-safe: no cursor stays open between calls. After an error of the disk, the process keeps its further
+    databases in memory. So the files agent, which then loads its set again, goes on confirming commits on a full disk.
     """
+
+    has_disk: ClassVar[bool] = True
 
     def __init__(self, schema: str) -> None:
         """Open a new temporary SQLite database, and create its tables with the SQL script ``schema``."""
         self._lock = threading.Lock()
-        self._database = sqlite3.connect("", check_same_thread=False, isolation_level=None)
-        self._database.executescript(f"{_SETTINGS} {schema} BEGIN;")
+        name, temp_store = ("", "FILE") if Scratch.has_disk else (":memory:", "MEMORY")
+        self._database = sqlite3.connect(name, check_same_thread=False, isolation_level=None)
+        self._database.executescript(f"{_SETTINGS} PRAGMA temp_store = {temp_store}; {schema} BEGIN;")
 
     def query(self, statement: str, *values: object) -> list[Any]:
         """Execute one SQL statement with these parameters, and return all rows of its result."""
@@ -63,7 +68,9 @@ class Scratch:
 
 
 def _disk_error(error: sqlite3.OperationalError) -> ThreefoldError:
-    """Return the error that tells the user that the temporary database has failed, and how much space it needs."""
+    """Remember that the disk has failed, and return the error that tells the user how much space is needed."""
+    if error.sqlite_errorname.startswith(_DISK_ERRORS):
+        Scratch.has_disk = False
     return ThreefoldError(
         f"cannot keep the list of the files in a temporary file: {error}",
         hint="it needs about 400 bytes for each version, in TMPDIR or else /var/tmp",
