@@ -175,7 +175,12 @@ async def _start(units: Sequence[str], clock: Clock) -> None:
 
 
 async def _has_stopped(folder: Path, name: str, clock: Clock) -> bool:
-    return await _happens(lambda: name not in _running(folder), clock)
+    """Wait for a server's end. Returns False if `up` does not know the request. Raises ThreefoldError."""
+    if await _happens(lambda: name not in _running(folder), clock):
+        return True
+    if read_holder(folder).hands_over:
+        raise ThreefoldError(f"{name} has not stopped within {_RELEASE_TIMEOUT_S:g} s", hint="run this command again")
+    return False
 
 
 def _running(folder: Path) -> set[str]:

@@ -33,6 +33,7 @@ class LockHolder:
 
     pid: int | None = None
     standby: Path | None = None  # data folder of the PostgreSQL that keeps running when the standby's agent ends
+    hands_over: bool = False  # it follows each request of hand_over.py, unlike an `up` of an earlier release
 
 
 @contextmanager
@@ -52,7 +53,8 @@ def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[None]:
                 f"`threefold up` is already running for {folder}" + (f", as process {pid}" if pid else ""),
                 hint=f"to stop it: threefold down {shlex.quote(str(folder))}",
             )
-        _write(lock, json.dumps({"pid": os.getpid(), "standby": str(standby) if standby else None}).encode())
+        holder = {"pid": os.getpid(), "standby": str(standby) if standby else None, "hands_over": True}
+        _write(lock, json.dumps(holder).encode())
         with _watched(folder, lock):
             yield
         _write(lock, b"\n")  # keeps the block for a start on a full disk
@@ -88,7 +90,8 @@ def read_holder(folder: Path) -> LockHolder:
     """Read the lock file. The result is empty if `up` ended cleanly or never ran."""
     with suppress(OSError, ValueError, TypeError, KeyError):
         found = json.loads((folder / LOCK).read_text())
-        return LockHolder(int(found["pid"]), Path(found["standby"]) if found["standby"] else None)
+        standby = Path(found["standby"]) if found["standby"] else None
+        return LockHolder(int(found["pid"]), standby, bool(found.get("hands_over")))
     return LockHolder()
 
 
