@@ -35,5 +35,6 @@ EXTRA = {
     "packs-are-lost": "begin a; lose_packs a; destroy a; recover b; protect b; prune b; scrub b",
     "application-changes": "begin a; add_folder a; save_often a; copy_database a; add_unlogged a; add_database a",
     "owner-after-upgrade": "begin a released; upgrade a; copy_database a",
+    "new-cluster": "begin a; move_by_dump a; lose_segments a; destroy a; recover b; protect b",
     "machine-changes": "begin a; break_alerts a; jump_clock a; fill_disk a",
 }

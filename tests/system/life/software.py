@@ -63,7 +63,7 @@ class Software:
     def empty_database(self, steps: list[Step]) -> Path:
         """Returns the cheapest data folder for a life. A locale and a template make each recovery slower."""
         locale = "C.utf8" if any(step.has("sorts") for step in steps) else "C"
-        needs_template = any(step.verb in {"drill", "copy_database", "add_database"} for step in steps)
+        needs_template = any(step.verb in {"drill", "copy_database", "add_database", "move_by_dump"} for step in steps)
         data = self.home / f"data-{locale}-{needs_template}"
         with self._lock:
             if not data.exists():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 
+from tests.support.waiting import Polls
 from tests.system.life import checks, findings
 from tests.system.life.application import LARGE
 from tests.system.life.world import Site, World
@@ -24,6 +25,26 @@ def lose_packs(world: World, site: Site) -> None:
     }
     if not lost >= {"packs", "files"}:
         world.fault("change", f"{scrub.log.name} does not report the lost packs of the database and of the files")
+    findings.until_ended(world, site, "data-lost/*")
+
+
+def lose_segments(world: World, site: Site) -> None:
+    """All stores lose the newest segment of the log. After a scrub, a snapshot makes the later log usable again."""
+    site.protected = False
+    site.application.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 17000000))")
+    checks.until_protected(site)
+    names = world.situation.stores
+    for _ in Polls("same segments on all stores", every=1):
+        found = [{key for key in world.stores.keys(name) if key.startswith("wal/")} for name in names]
+        if found[0] and all(each == found[0] for each in found):
+            break
+    for name in names:
+        world.stores.delete(name, [max(found[0])])
+    world.expire_moments()
+    world.lacks_packs = True
+    site.threefold("store scrub").code()
+    site.application.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 17000000))")
+    site.threefold("snapshot").result()
     findings.until_ended(world, site, "data-lost/*")
 
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 
 from tests.support.monitoring.receivers import webhook
+from tests.support.postgres.cluster import SUPERUSER
 from tests.support.waiting import Polls
 from tests.system.life import checks, findings, recovery
 from tests.system.life.machine import DISK
@@ -62,6 +63,31 @@ def jump_clock(world: World, site: Site) -> None:
 
 def _next_snapshot(site: Site) -> datetime:
     return datetime.fromisoformat(json.loads((site.settings.parent / "schedule.json").read_text())["snapshot"])
+
+
+def move_by_dump(world: World, site: Site) -> None:
+    """Moves the databases to a new cluster with the old settings, by the steps of an upgrade by dump."""
+    machine, account = site.machine, world.software.account
+    as_postgres = f"setpriv --reuid={account.uid} --regid={account.gid} --clear-groups"
+    login = f"-h 127.0.0.1 -U {SUPERUSER}"
+    site.application.disconnect()
+    site.threefold("upgrade begin").result()
+    site.protected = False
+    machine.shell(f"""
+        pg_dumpall {login} --no-comments | grep -vx 'CREATE ROLE {SUPERUSER};' >tmp/dump.sql
+        {as_postgres} pg_ctl -D data stop
+        mv data tmp/former
+        install -d -o {account.uid} -g {account.gid} data
+        echo "$PGPASSWORD" >tmp/password
+        {as_postgres} initdb -D data -U {SUPERUSER} --pwfile=tmp/password --locale=C -EUTF8 --wal-segsize=1 --no-sync
+        cp -p tmp/former/*.conf data
+        rm -r tmp/former
+    """)
+    machine.start_postgres()
+    machine.shell(f"PGOPTIONS=--synchronous_commit=local psql {login} -v ON_ERROR_STOP=1 -f tmp/dump.sql postgres")
+    site.threefold("upgrade accept --force").result()
+    site.threefold("upgrade finish").result()
+    checks.until_protected(site)
 
 
 def fill_disk(world: World, site: Site) -> None:
