@@ -44,7 +44,7 @@ async def _measure(read: _Status) -> Measured:
     """Measure the findings about the protection and the last drill, in the words that the CRM's page also uses."""
     status = await read()
     found = status.drills
-    drills = Drills(found.history.passed_at, tuple(Fault(each.text) for each in found.faults)) if found else None
+    drills = Drills(found.history.passed_at, tuple(Fault(each.text) for each in status.drill_faults)) if found else None
     faults = [Fault(each.text) for each in status.assessment.reasons]
     return Measured(_texts(Level(status.assessment.protection), faults, drills), status.at)
 

@@ -150,7 +150,7 @@ def _state_of(status: ProtectionStatus) -> ProtectionState:
         Level(status.assessment.protection),
         _faults(status.assessment.reasons),
         waiting=cause if status.assessment.nobody_can_save else None,
-        drills=Drills(drills.history.passed_at, _faults(drills.faults)) if drills else None,
+        drills=Drills(drills.history.passed_at, _faults(status.drill_faults)) if drills else None,
         likely_cause=cause,
     )
 

@@ -106,6 +106,17 @@ async def test_a_finding_does_not_end_when_it_merges_or_goes_out_of_sight(world:
     assert await world.after(100) == messages
 
 
+@pytest.mark.parametrize(("first", "then"), [("room", "room/S1"), ("room/S1", "room")])
+async def test_an_accepted_finding_ends_also_if_it_splits_or_merges(world: World, first, then) -> None:
+    leader = Leader(world)
+    leader.answer = [replace(FULL, id=first)]
+    await world.after(60)
+    leader.answer = [replace(FULL, id=then)]
+    await world.after(100)
+    leader.accept = ["room"]
+    assert sorted(await world.after(100)) == ["room ended", "room/S1 ended"]
+
+
 async def test_a_request_repeats_the_checks_once(world: World) -> None:
     leader = Leader(world, every_s=3600)
     await world.after(10)

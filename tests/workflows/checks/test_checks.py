@@ -66,10 +66,11 @@ def test_many_unlogged_tables_share_a_finding_unless_they_are_accepted() -> None
     assert (first.id, len(accepted)) == ("unlogged-tables/shop/public.orders", 3)
 
 
+@pytest.mark.parametrize("scrubbed_at", [NEVER, 1e10], ids=["never", "in-the-future"])
 @pytest.mark.parametrize(("days", "faults"), [(1, []), (3, ["snapshot"]), (41, ["snapshot", "scrub"])])
-async def test_jobs_become_overdue_also_if_they_have_never_run(days: int, faults: list[str]) -> None:
+async def test_jobs_become_overdue_also_if_they_have_never_run(days: int, faults: list[str], scrubbed_at) -> None:
     snapshots = Snapshots(None, ((datetime.now(UTC) - timedelta(days=days)).timestamp(),))
-    records = Mock(snapshots=AsyncMock(return_value=snapshots), scrub_time=AsyncMock(return_value=NEVER))
+    records = Mock(snapshots=AsyncMock(return_value=snapshots), scrub_time=AsyncMock(return_value=scrubbed_at))
     checks = JobChecks(records, {"snapshot": 2 * 86400, "scrub": 40 * 86400}, None, SystemClock()).all()
     results = {each.name: await each.run() for each in checks if each.name in {"snapshot", "scrub"}}
     assert [each.id for each in reported(results)] == faults

@@ -13,6 +13,7 @@ from rich.table import Table
 from threefold.assembly.bootstrap.components import open_parts
 from threefold.cli.check.options import CheckOptions
 from threefold.engine.check.applications import NO_FILES
+from threefold.engine.health.acceptance import quoted
 from threefold.engine.health.manager_advice import is_verbatim
 from threefold.kernel.errors import Refused
 from threefold.kernel.finding import Finding, Severity
@@ -29,7 +30,7 @@ _MARKS: Final = {
     Severity.UNKNOWN: "[yellow]?[/]",
     Severity.CRITICAL: "[bold red]✗[/]",
 }
-_TO_ACCEPT: Final = "To accept a warning, add its id to `accept` in [system]."
+_TO_ACCEPT: Final = "To accept a warning, add its id to `accept` in [system]:"
 
 
 async def check(given: CheckOptions) -> None:
@@ -42,7 +43,7 @@ async def check(given: CheckOptions) -> None:
     failed = [finding for finding in findings if finding.severity is Severity.CRITICAL]
     scope = _WITH_FILES if given.settings.files else NO_FILES
     facts = {"findings": [_as_json(each) for each in checked], "ready": not failed, "note": scope}
-    notes = [_TO_ACCEPT, scope] if any(each.severity is Severity.WARNING for each in findings) else [scope]
+    notes = [*_acceptance_lines(findings), scope]
     output.result(facts, *_tables(findings), *map(escape, notes), "" if failed else "[green]Ready.[/]")
     if failed:
         names = ", ".join(finding.subject for finding in failed)
@@ -52,6 +53,12 @@ async def check(given: CheckOptions) -> None:
             f"{state}; failed checks: {names}",
             hint="follow the instruction below each ✗, then run `threefold check` again",
         )
+
+
+def _acceptance_lines(findings: list[Finding]) -> list[str]:
+    """List the ids of the warnings outside the table, whose cells would break a long one."""
+    ids = dict.fromkeys(each.id for each in findings if each.severity is Severity.WARNING and each.kind != "accept")
+    return [_TO_ACCEPT, *(f"  {quoted(each)}" for each in ids)] if ids else []
 
 
 def _as_shown(checked: Checked) -> Finding:
@@ -82,8 +89,6 @@ def _tables(findings: list[Finding]) -> Iterator[Table | str]:
     shown: set[str] = set()
     for finding in findings:
         rows.add_row(_MARKS[finding.severity], escape(finding.subject), escape(finding.text))
-        if finding.severity is Severity.WARNING:
-            rows.add_row("", "", f"[dim]id: {escape(finding.id)}[/]")
         if "\n" in finding.remedy and finding.remedy in shown:  # a failed login fails several checks
             rows.add_row("", "", "[bold]→[/] as above")
         elif is_verbatim(finding.remedy):

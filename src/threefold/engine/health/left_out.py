@@ -139,7 +139,8 @@ class Coverage:
         if names := [each for each in unseen if not is_accepted(f"{ELSEWHERE}:{each}", self.accept)]:
             yield (
                 f"{NOT_RECOGNISED}: cannot read {plural(len(names), 'database')} ({_first(names)}); "
-                f"see `threefold check`, or {accept_hint(f'{ELSEWHERE}:{names[0]}')}"
+                f"admit Threefold's role there (pg_hba.conf and GRANT CONNECT), "
+                f"or {accept_hint(f'{ELSEWHERE}:{names[0]}')}"
             )
 
     def missing_keys(self, found: Sequence[Application]) -> tuple[LeftOut, ...]:

@@ -240,7 +240,7 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
         yield Finding("leader", Severity.UNKNOWN, text, "threefold check", since_s=leader.age_s)
     elif leader.age_s > LEADER_SILENT_S:
         text = f"the DRaaS server does not report{waiting}"
-        if leader.age_s > _DAY_S and not commits.problems:  # the primary does not confirm so long an absence
+        if leader.age_s > _DAY_S and commits.problems == ():  # the primary does not confirm so long an absence
             text = "this machine's clock is far ahead of the DRaaS server's, or that server no longer reports"
         severity = Severity.CRITICAL if has_quorum else Severity.UNKNOWN
         yield Finding("leader", severity, text, "threefold protect", since_s=leader.age_s)

@@ -90,11 +90,10 @@ class CheckRunner:
         unconfirmed = [name for state in self._states for name in state.unknown]
         for each in (each for each in found.values() if not is_within(each.id, unconfirmed)):
             yield self.unless_accepted(replace(each, severity=Severity.WARNING) if each.is_reminder else each)
-        for fault in open_faults:
+        faults = [each.id for each in found.values() if self.unless_accepted(each).is_fault]
+        for fault in (each for each in open_faults if each not in found):
             # A finding can merge with others into the id above it, and split again.
-            persists = is_within(fault, found) or any(
-                is_within(each, [fault]) for each in found if found[each].is_fault
-            )
+            persists = is_within(fault, faults) or any(is_within(each, [fault]) for each in faults)
             if not persists and any(_rules_out(each, fault) for each in self._states):
                 yield Finding(fault, Severity.OK, f"the finding {fault} no longer applies")
 

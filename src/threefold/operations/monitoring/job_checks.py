@@ -18,6 +18,8 @@ from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.slow_facts import Cached, SlowFacts
 from threefold.operations.monitoring.stored_facts import (
+    MAX_CLOCK_ERROR_S,
+    NEVER,
     Drills,
     Snapshots,
     StoreAccess,
@@ -108,6 +110,8 @@ class JobChecks:
     async def _scrub(self) -> list[Finding]:
         """The first scrub is overdue when the oldest snapshot is older than the limit."""
         scrubbed_at = await known(self.records.scrub_time)
+        if scrubbed_at > self.clock.now().timestamp() + MAX_CLOCK_ERROR_S:
+            scrubbed_at = NEVER  # a date in the future would hide that no scrub follows
         found = self._of_age("scrub", scrubbed_at)
         if not isinf(scrubbed_at):
             return found

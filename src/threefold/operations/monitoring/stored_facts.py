@@ -24,7 +24,7 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 from threefold.storage.vault.manifest import Summary
 
-_MAX_CLOCK_ERROR_S: Final = 86400.0
+MAX_CLOCK_ERROR_S: Final = 86400.0
 NEVER: Final = -inf  # as a Unix time
 _TIMEOUT_S: Final = 5.0
 
@@ -52,7 +52,7 @@ class Snapshots:
 
     def newest(self, now: float) -> float:
         """Return the time of the newest snapshot. One with a date in the future must not hide that none follows."""
-        plausible = [each for each in self.times if each <= now + _MAX_CLOCK_ERROR_S]
+        plausible = [each for each in self.times if each <= now + MAX_CLOCK_ERROR_S]
         return max(plausible or self.times, default=NEVER)
 
 

@@ -98,7 +98,9 @@ class ProtectionStatus:
 
     @property
     def drill_faults(self) -> tuple[Finding, ...]:
-        return self.drills.faults if self.drills else ()
+        """Return that a drill has failed or is overdue, unless the settings accept it."""
+        accepted = {each.id for each in self.accepted}
+        return tuple(each for each in self.drills.faults if each.id not in accepted) if self.drills else ()
 
 
 @dataclass(frozen=True, slots=True)

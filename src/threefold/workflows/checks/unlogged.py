@@ -50,13 +50,17 @@ async def check_databases(context: Context) -> list[Finding]:
 def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], delay_s: float = 0.0) -> list[Finding]:
     """Return a finding for each table, so that accepting one hides no later one. Many new tables share a finding."""
 
-    def finding(name: str, cause: str, example: str) -> Finding:
-        remedy = f"ALTER TABLE {example} SET LOGGED; or, if the rows may be lost, {accept_hint(name)}"
+    def finding(name: str, cause: str, repair: str) -> Finding:
+        remedy = f"{repair}; or, if the rows may be lost, {accept_hint(name)}"
         consequence = "the rows are missing after a recovery"
         return Finding(name, Severity.WARNING, cause, remedy, consequence, "unlogged tables", min_delay_s=delay_s)
 
     single = {
-        each: finding(f"{_id_of(database)}/{each}", f"table {each} in database {database} is unlogged", each)
+        each: finding(
+            f"{_id_of(database)}/{each}",
+            f"table {each} in database {database} is unlogged",
+            f"ALTER TABLE {each} SET LOGGED",
+        )
         for each in tables
     }
     new = [table for table, each in single.items() if not accepts(accepted, each)]
@@ -64,7 +68,8 @@ def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], d
     if len(new) <= _MAX_NAMED:
         return [*(single[table] for table in new), *known]
     cause = f"{len(new)} tables in database {database} are unlogged ({', '.join(new[:_MAX_NAMED])}, ...)"
-    return [finding(_id_of(database), cause, new[0]), *known]
+    repair = f"ALTER TABLE {new[0]} SET LOGGED, and likewise the others, which psql's \\dt+ *.* shows as unlogged"
+    return [finding(_id_of(database), cause, repair), *known]
 
 
 def _id_of(database: str) -> str:

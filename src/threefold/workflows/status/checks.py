@@ -48,7 +48,12 @@ async def read_findings(
         found = await recent.get(
             f"check {check.name}", partial(attempt, check, timeout_s), keep=lambda each: not isinstance(each, str)
         )
-        return before if isinstance(found, str) else updated(check, before, found)
+        if isinstance(found, str):
+            return before
+        # This machine's answer says nothing about the leader's.
+        return updated(
+            check, before, [*before, *(each for each in found if each.is_fault)] if check.of_leader else found
+        )
 
     own = zip((each.name for each in checks), await asyncio.gather(*map(result, checks)), strict=True)
     return reported({**of_leader, **dict(own)})

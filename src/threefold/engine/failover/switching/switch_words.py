@@ -8,6 +8,7 @@ from typing import Any, Final
 from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.steps import StepKind, Switch
 from threefold.engine.failover.switching.switch_request import SwitchRequest
+from threefold.engine.recover.machine.requirements import LACKS
 from threefold.kernel.words import duration
 
 QUIET_S: Final = 5.0  # most steps take less, and need no explanation
@@ -71,6 +72,9 @@ def warnings_before(request: SwitchRequest, *, strict: bool) -> Iterator[str]:
     source = request.active.site
     if request.planned and not request.stops_source:
         yield f"PostgreSQL at {source} is not shut down, because no agent runs there: stop it after the switch"
+    for fault in request.target.position.get("machine", ()) if request.target else ():
+        if fault.startswith(LACKS):
+            yield f"at {request.to}, {fault}"
     if request.leader is None or request.leader_silent:
         effect = "wait" if strict else "do not reach the stores"
         yield f"no DRaaS server reports. Commits at {request.to} {effect} until `threefold protect` runs"

@@ -41,6 +41,7 @@ _MAX_TABLES: Final = 50  # in one alert
 _MAX_RETRY_PAUSE_S: Final = 30.0
 _MIN_BEACON_PAUSE_S: Final = 0.5
 _MAX_CHECK_S: Final = 75.0
+_FIRST_LOG_S: Final = 60.0
 
 # Returns why the delivery failed; empty if all receivers have accepted the alert.
 SendAlert = Callable[[Alert, datetime], Awaitable[str]]
@@ -107,6 +108,7 @@ class _Watcher:
         self._changed, self._raised = asyncio.Event(), asyncio.Event()
         self._watching = False
         self._unreadable: set[str] = set()
+        self._began_at = setup.clock.monotonic()
 
     async def run(self) -> None:
         """Check the log at each interval, while publishing and delivering, until an error needs a new setup."""
@@ -127,6 +129,8 @@ class _Watcher:
         try:
             await self._check()
         except ThreefoldError as error:
+            if isinstance(error, NotFound) and self._awaits_first_log():
+                return True
             temporary = isinstance(error, Unavailable | NotFound)
             self._fail(error, temporary=temporary)
             return temporary
@@ -139,6 +143,10 @@ class _Watcher:
             self._report("watching for mass changes", position=str(Lsn(self._state.position)))
             self._changed.set()
         return True
+
+    def _awaits_first_log(self) -> bool:
+        """Decide whether a DRaaS server that was started with this first watcher may still be creating the log."""
+        return not self._state.timeline and self._clock.monotonic() < self._began_at + _FIRST_LOG_S
 
     def _warn_of_unreadable(self) -> None:
         """Log a warning for each database whose table names have become unreadable since the last check."""
