@@ -46,7 +46,7 @@ async def test_findings_appear_everywhere_and_end_by_a_repair_or_an_acceptance()
 
 
 async def test_each_service_with_earlier_settings_is_named_until_its_restart() -> None:
-    async with site() as here:
+    async with site(settings={"fsync": "on"}) as here:
         sentinel = start(here, "sentinel", "--name", "one")
         leader = await here.protect()
         await here.done("snapshot")

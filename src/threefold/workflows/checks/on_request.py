@@ -146,6 +146,7 @@ def _without_repetitions(found: Sequence[Checked]) -> Iterator[Checked]:
     for each in found:
         finding = each.finding
         is_explained = has_failed and finding.severity is Severity.UNKNOWN
-        if each.required or not (finding.id in shown or is_explained or finding.is_reminder):
+        verdict = (finding.id, finding.is_fault)  # a requirement that is met must not hide a warning with its id
+        if each.required or not (verdict in shown or is_explained or finding.is_reminder):
             yield each
-        shown.add(finding.id)
+        shown.add(verdict)
