@@ -1,4 +1,4 @@
-"""Segments that all stores have lost do not hide the log after them, and are never taken for its end."""
+"""Segments that all stores have lost do not hide the log after them, and are not taken for its end."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from itertools import combinations
 import pytest
 
 from tests.system.simulation.short_log import WRITER, short_log, small_scope, world_with
-from tests.system.simulation.world import STORES
+from tests.system.simulation.world import STORES, run_immediately
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.leader_change import fence
-from threefold.storage.quorum.object_keys import segment_key
+from threefold.storage.quorum.object_keys import segment_key, slot_key
 from threefold.storage.quorum.objects import Header, ObjectKind
 from threefold.storage.quorum.read_procedure import read_log
 from threefold.storage.quorum.requests import FanOut, Read
@@ -25,7 +25,7 @@ NUMBERS = range(25, 30)  # each has four entries, and one entry follows the last
 LOSSES = pytest.mark.parametrize("answer", [ABSENT, b"noise", Unreadable("500")], ids=["absent", "noise", "reported"])
 
 
-def _run(procedure, lost, answer):
+def _run(procedure, lost, answer, untrimmed=()):
     """Runs a procedure on a trimmed log, with this answer for the lost segments. Returns None if it does not end."""
     world = world_with(SCOPE, [LOG[0], LOG[-1]], {})
     for place, number in enumerate(NUMBERS, 1):
@@ -33,6 +33,8 @@ def _run(procedure, lost, answer):
         if number not in lost or answer is not ABSENT:
             for store in world.stores.values():
                 store.put(segment_key(1, number), SCOPE.codec.encode(header).body, 0.0)
+    for slot in untrimmed:
+        world.stores["S3"].put(slot_key(1, slot), LOG[slot].body, 0.0)
     lost_keys = {segment_key(1, number) for number in lost}
 
     def perform(request):
@@ -66,6 +68,19 @@ def test_a_lost_newest_segment_is_not_the_end(answer, lost):
     with pytest.raises(Damaged):
         _run(read_log(READER), lost, answer)
     assert _run(fence(SCOPE), lost, answer) is None
+
+
+@pytest.mark.parametrize(("lost", "untrimmed"), [(NUMBERS, ()), ((26,), (5, 6))], ids=["all", "partly-trimmed"])
+def test_later_entries_show_that_a_vacant_slot_is_not_the_end(lost, untrimmed):
+    with pytest.raises(Damaged, match="lost a part of the log"):
+        _run(read_log(READER, checks_end=True), lost, ABSENT, untrimmed)
+
+
+@pytest.mark.parametrize("body", [b"noise" * 200, LOG[3].body], ids=["noise", "copied-entry"])
+def test_one_store_cannot_make_up_a_gap(body):
+    world = world_with(SCOPE, LOG, {})
+    world.stores["S1"].put(slot_key(1, 99), body, 0.0)
+    assert run_immediately(world, read_log(READER, checks_end=True), STORES).end == LOG[-1].header.end
 
 
 def test_a_time_out_is_no_loss():

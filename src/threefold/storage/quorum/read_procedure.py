@@ -8,10 +8,13 @@ writes nothing to the stores.
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from threefold.kernel.errors import Damaged
+from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.claim import highest_claim
-from threefold.storage.quorum.history import earlier_parts
+from threefold.storage.quorum.history import earlier_parts, window_of
+from threefold.storage.quorum.list_procedure import listed
 from threefold.storage.quorum.log_walk import (
     DAMAGED_LOG_HINT,
     LogState,
@@ -22,20 +25,30 @@ from threefold.storage.quorum.log_walk import (
     walk_earlier,
 )
 from threefold.storage.quorum.membership import Membership, MembershipChangedError
+from threefold.storage.quorum.objects import SEAL_BYTES, LogObject
 from threefold.storage.quorum.parts import part_of
-from threefold.storage.quorum.requests import Pause, Procedure
+from threefold.storage.quorum.requests import Answers, FanOut, List, Pause, Procedure, Read
 from threefold.storage.quorum.segments import RETRY_PAUSE_S
-from threefold.storage.quorum.slot_view import Scope, SlotView, confirm_vacant, read_positions, read_slots
+from threefold.storage.quorum.slot_view import (
+    Scope,
+    SlotView,
+    confirm_vacant,
+    decode_answer,
+    read_positions,
+    read_slots,
+)
+from threefold.storage.stores.store import Page
 
 _SLOT_ZEROS_AT_ONCE = 8
 _MAX_DAMAGED_READS = 3  # damage in transit does not repeat
 
 
-def read_log(scope: Scope, *, up_to_damage: bool = False) -> Procedure[LogState | None]:
+def read_log(scope: Scope, *, up_to_damage: bool = False, checks_end: bool = False) -> Procedure[LogState | None]:
     """Read the current state of the log without writing anything, or return None if the log has never started.
 
     The procedure retries while too few stores answer. If a required object is damaged or missing on all stores, it
-    raises Damaged, or with ``up_to_damage`` returns the log before that object.
+    raises Damaged, or with ``up_to_damage`` returns the log before that object. ``checks_end`` spends a listing
+    on noticing an end that only seems to be one, because all stores have lost the segments after it.
 
     The newest epoch is determined before and after reading, and the log is read again if it has changed. A new epoch
     may have moved entries into segments of a new timeline, and deleted them while this procedure was reading.
@@ -44,6 +57,7 @@ def read_log(scope: Scope, *, up_to_damage: bool = False) -> Procedure[LogState 
     may have been trimmed after they were put into segments that only the new members have.
     """
     highest, head = yield from find_head(scope, _newest_start)
+    doubted_end = None
     while True:
         superseded, found = False, None
         if head is not None:
@@ -54,8 +68,38 @@ def read_log(scope: Scope, *, up_to_damage: bool = False) -> Procedure[LogState 
                 yield Pause(RETRY_PAUSE_S)
         before = highest, head.epoch if head else 0
         highest, head = yield from find_head(scope, _newest_start)
-        if not superseded and before == (highest, head.epoch if head else 0):
+        if superseded or before != (highest, head.epoch if head else 0):
+            continue
+        if not (checks_end and found and head and head.entry and (yield from _has_gap(scope, head.entry, found))):
             return found
+        if found.end == doubted_end:
+            raise Damaged(f"the stores have lost a part of the log after {found.end}", hint=DAMAGED_LOG_HINT)
+        doubted_end = found.end  # a leader may have appended and trimmed since the walk
+
+
+def _has_gap(scope: Scope, head: LogObject, found: LogState) -> Procedure[bool]:
+    """Decide whether the slot after the end was settled, although no store has its entry now.
+
+    A writer has at most one window of unsettled slots, so an authentic entry beyond that window proves it.
+    """
+    epoch = head.header.epoch
+    last = max((each.header.slot for each in found.recent if each.header.epoch == epoch), default=0)
+    after = object_keys.slot_key(epoch, last + window_of(head))
+    listings = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)
+    pages: Answers = yield FanOut(listings, partial(listed, scope.decisive))
+    reads = []
+    for place, page in pages.items():
+        if isinstance(page, Page):
+            keys = [each.key for each in page.objects if each.size > SEAL_BYTES]
+            reads += [Read(scope.stores[place], key) for key in keys[:1]]
+    if not reads:
+        return False
+    (following,) = yield from read_slots(scope, epoch, [last + 1])
+    if following.entry is not None:
+        return False
+    answers: Answers = yield FanOut(tuple(reads))
+    entries = filter(None, (decode_answer(scope.codec, each) for each in answers.values()))
+    return any(each.header.epoch == epoch and each.header.slot > last + window_of(head) for each in entries)
 
 
 def read_part(scope: Scope, number: int) -> Procedure[LogState | None]:

@@ -111,7 +111,7 @@ class Extent:
         return list(pieces(spans))
 
 
-async def read_extent(
+async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     stores: Mapping[str, ObjectStore],
     keyring: Keyring,
     clock: Clock,
@@ -121,6 +121,7 @@ async def read_extent(
     hurried: bool = False,
     part: int | None = None,
     cache: EntryCache | None = None,
+    checks_end: bool = False,
 ) -> Extent:
     """Find out which WAL the stores hold: where a part of the log begins and ends, and on which timelines.
 
@@ -130,6 +131,7 @@ async def read_extent(
     - With ``hurried``, the check for declarations of reduced durability (degraded.py) skips stores that are known to
       hang.
     - ``cache`` has the settled entries of earlier reads, which are not read again.
+    - ``checks_end`` is as in `read_log`. It does not apply to a single store, whose log may end early.
 
     Raises NotFound only if there is no log or no such part, Damaged if the log cannot be read, BadInput for a wrong
     master key, Unavailable if too few stores answer, Refused if the stores have different logs.
@@ -152,7 +154,8 @@ async def read_extent(
             incarnations = {name: statuses.members[name].incarnation for name in scope.stores}
             scope = replace(scope, settled=cache.entries(incarnations, clock.monotonic()))
         try:
-            found = await driver.run(read_log(scope), timeout_s=timeout_s)
+            reading = read_log(scope, checks_end=checks_end and decisive == QUORUM and part is None)
+            found = await driver.run(reading, timeout_s=timeout_s)
             if found is not None and part is not None and part != part_of(found.timeline):
                 found = await driver.run(read_part(scope, part), timeout_s=timeout_s)
                 if found is None:

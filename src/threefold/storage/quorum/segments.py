@@ -22,6 +22,7 @@ from threefold.storage.quorum.slot_view import GRACE_S, Scope, decode_answer
 from threefold.storage.stores.store import ABSENT, ListedObject, Unreadable
 
 RETRY_PAUSE_S = 0.2
+_LOST_PAUSE_S = 5.0  # each attempt to pass a lost segment lists all others
 _SINGLE_STEPS = 8  # the search for the newest segment finds this many one by one before its steps grow
 
 
@@ -136,7 +137,7 @@ def _segment(scope: Scope, timeline: int, number: int, *, or_later: bool = False
             return later
         if scope.thorough and lost_on == STORES:
             raise Damaged(f"{key} is damaged, and no store has an undamaged copy", hint="recover to an earlier point")
-        yield Pause(RETRY_PAUSE_S)
+        yield Pause(_LOST_PAUSE_S if lost_on == STORES else RETRY_PAUSE_S)
 
 
 def _usable(scope: Scope, at: SegmentAt) -> Procedure[bool]:

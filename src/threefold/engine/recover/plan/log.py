@@ -158,7 +158,8 @@ async def open_quorum_log(
 
     This is the usual `LogOpener`. ``part`` is the number of an earlier part; None opens the newest.
     """
-    return opened_log(stores, keyring, clock, note, await read_extent(stores, keyring, clock, note, part=part))
+    extent = await read_extent(stores, keyring, clock, note, part=part, checks_end=True)
+    return opened_log(stores, keyring, clock, note, extent)
 
 
 async def open_log_quickly(
