@@ -33,6 +33,7 @@ class WrongClock(ManualClock):
         ([1, 367, 3, 4, 5, 6, 7], 7, True, [4, 5, 6, 7]),  # was ahead
         ([1, 2, -9, -8, -7, -6, -5], -5, False, [1, 2, -8, -7, -6, -5]),  # is behind
         ([7, 14, 21, 28, 35], 35, False, [28, 35]),  # weekly snapshots
+        ([7, 7.1, 14, 14.1, 21, 21.1, 28, 28.1], 29, True, [14.1, 21, 21.1, 28, 28.1]),  # only one pause is left out
     ],
 )
 def test_the_window_keeps_its_length(days, today, is_trusted, expected):

@@ -41,16 +41,19 @@ def redated(snapshots: Sequence[Summary], now: datetime) -> list[Summary]:
 
 
 def begin_despite_jumps(snapshots: Sequence[Summary], window: timedelta) -> datetime:
-    """Return the start of a window that ends at the last snapshot, if each long pause was a jump of the clock.
+    """Return the start of a window that ends at the last snapshot, if a long pause in it was a jump of the clock.
 
-    A pause of more than two days counts as no time, unless the pause before it was at least half as long, as with
-    weekly snapshots. For example, with the days 1, 2, 3, 368, 369, a window of two days begins on day 2.
+    A pause of more than two days counts as no time, unless the pause before it was at least half as long, as
+    with weekly snapshots. Only the longest such pause counts so, and the window stays limited with any schedule.
+
+    For example, with the days 1, 2, 3, 368, 369, a window of two days begins on day 2.
     """
     times = [each.stopped for each in snapshots]
     pauses = [later - earlier for earlier, later in pairwise(times)]
     begin = times[-1] - window
-    for index in reversed(range(len(pauses))):
-        usual = max(_DAY, pauses[index - 1]) if index else _DAY
-        if times[index + 1] > begin and pauses[index] > 2 * usual:
-            begin -= pauses[index]
-    return begin
+    jumps = [
+        pause
+        for index, pause in enumerate(pauses)
+        if times[index + 1] > begin and pause > 2 * max([_DAY, *pauses[:index][-1:]])
+    ]
+    return begin - max(jumps, default=timedelta())
