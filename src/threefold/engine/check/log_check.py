@@ -78,7 +78,7 @@ async def check_log(
     except Damaged as error:
         cause = f"the log is unreadable ({error.message})"
         remedy = "run `threefold store scrub`, and then see `threefold status`"
-        return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, remedy, "a recovery would fail", _NAME))
+        return LogCheck(Finding("data-lost/log", Severity.CRITICAL, cause, remedy, "a recovery would fail", _NAME))
     except MembershipChangedError:
         cause = "a store is being replaced: check the log again when that is finished"
         return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))

@@ -20,7 +20,7 @@ from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, time_of
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, hangs
-from threefold.storage.vault.absence import absent_objects
+from threefold.storage.vault.absence import absent_objects, silent_stores
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +91,7 @@ async def assess_set(
             return INTACT
         async with open_catalogue(stores) as catalogue:
             lost = await find_lost(catalogue, {*before.keys, *suspects})
-            silent = lost.silent | await _silent_stores(stores, catalogue.lost[:1])
+            silent = lost.silent | await silent_stores(stores.stores, catalogue.lost[:1])
             return (await asyncio.to_thread(lost.damage)).unless_on(silent, stores.name)
     except UnknownMasterKey:
         raise
@@ -99,7 +99,7 @@ async def assess_set(
         cause = f"the stores have lost the list of the files of {stores.name}"
         remedy = await remedy_for_lost_beginning(stores) if isinstance(error, NotFound) else ""
         damage = Damage(cause, keys=tuple(sorted({*before.keys, *suspects})), remedy=remedy)
-        return damage.unless_on(await _silent_stores(stores, [FORMAT]), stores.name)
+        return damage.unless_on(await silent_stores(stores.stores, [FORMAT]), stores.name)
 
 
 async def remedy_for_lost_beginning(stores: SetStores) -> str:
@@ -110,12 +110,6 @@ async def remedy_for_lost_beginning(stores: SetStores) -> str:
     has_runs = await stores.listed(object_keys.prefix(object_keys.RUNS, stores.name))
     first = "" if has_runs else "give the set a new name in [[files]], and "
     return f"if `threefold store unhide` cannot bring it back, {first}restart the files agent to store all files again"
-
-
-async def _silent_stores(stores: SetStores, keys: Collection[str]) -> set[str]:
-    """Return the stores that do not answer for one of these objects."""
-    answers = [(name, await store.read(key, length=1)) for key in keys for name, store in stores.stores.items()]
-    return {name for name, answer in answers if isinstance(answer, Unknown) and not isinstance(answer, Unreadable)}
 
 
 async def find_lost(catalogue: Catalogue, suspects: Collection[str]) -> LostContent:

@@ -10,14 +10,14 @@ from typing import Final
 
 from threefold.engine.health.integrity import INTACT, Damage, Gone
 from threefold.engine.recover.plan.replay_plan import segment_begin, usable_snapshots
-from threefold.kernel.errors import Damaged, NotFound, UnknownMasterKey
+from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
 from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
-from threefold.storage.quorum.object_keys import WAL
+from threefold.storage.quorum.object_keys import FORMAT, WAL
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.storage.vault import pack as packs
-from threefold.storage.vault.absence import absent_objects
+from threefold.storage.vault.absence import absent_objects, silent_stores
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
 from threefold.storage.vault.revisions import original
@@ -38,16 +38,17 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
     catalogue = await vault.catalogue()  # first, so that an intact log reaches the end of each of these snapshots
     summaries = catalogue.summaries
     try:
-        extent = await read_extent(vault.stores, vault.keyring, vault.clock, hurried=True)
+        extent = await read_extent(vault.stores, vault.keyring, vault.clock, hurried=True, checks_end=True)
     except UnknownMasterKey:
         raise
     except NotFound:
         return before  # the protection reports that there is no log
     except Damaged as error:
-        return Damage(f"the log is unreadable ({error.message})", keys=tuple(sorted(suspects)), remedy=_LOG_REMEDY)
+        return await _with_lost_log(vault, before, suspects, f"the log is unreadable ({error.message})")
     if any(_is_beyond(extent, each) for each in summaries):
-        cause = f"the stores have lost the log after {extent.end}"
-        return Damage(cause, keys=tuple(sorted(suspects)), remedy=_LOG_REMEDY)
+        return await _with_lost_log(vault, before, suspects, f"the stores have lost the log after {extent.end}")
+    if catalogue.unanswered:
+        raise Unavailable(f"too few stores return snapshot {catalogue.unanswered[0]}")
     search = _Search(vault, extent, frozenset(suspects))
     if catalogue.damaged and not usable_snapshots(summaries, extent):
         return Damage("no snapshot has a readable manifest", keys=tuple(sorted(suspects)))
@@ -63,6 +64,12 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
     current = f"the newest snapshot is not usable, because {snapshots[newest[0]]}" if newest else ""
     damage = Damage(current, tuple(_gone(summaries, reasons)), snapshots, tuple(sorted(search.damaged)))
     return _with_lost_manifest(damage.unless_on(search.silent, "the database"), catalogue, suspects)
+
+
+async def _with_lost_log(vault: Vault, before: Damage, suspects: Collection[str], cause: str) -> Damage:
+    """Add the loss of the log to what is known, which cannot be checked again without it."""
+    damage = replace(before, current=cause, keys=tuple(sorted(suspects)), remedy=_LOG_REMEDY, has_fallback=False)
+    return damage.unless_on(await silent_stores(vault.stores, [FORMAT]), "the database")
 
 
 def _is_beyond(extent: Extent, snapshot: Summary) -> bool:
@@ -157,6 +164,7 @@ class _Search:
                 raise
             except (Damaged, NotFound):
                 self._extents[part] = None
+                self.silent |= await silent_stores(vault.stores, [FORMAT])
         return self._extents[part]
 
     async def _absent(self, prefix: str, needed: Iterable[tuple[str, ...]]) -> set[str]:

@@ -29,11 +29,12 @@ from threefold.operations.upkeep.reachability import FORK_BYTES, PruneDecision, 
 from threefold.operations.upkeep.wal_needs import first_needed_lsns
 from threefold.postgres.wal.timeline import contains, parse_history
 from threefold.storage.kinds import Care, prefixes_with
-from threefold.storage.quorum.object_keys import FILES, WAL, segment_of, segment_start
+from threefold.storage.quorum.object_keys import FILES, FORMAT, WAL, segment_of, segment_start
 from threefold.storage.quorum.parts import part_of
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault import pack as packs
+from threefold.storage.vault.absence import silent_stores
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.manifest import Manifest, Summary, decode, snapshot_key
@@ -146,12 +147,17 @@ class Surveyor:
     async def _extents(self, newest: Extent, summaries: Iterable[Summary]) -> dict[int, Extent | str]:
         """Return the extent of the newest part of the log and of each part with a snapshot.
 
-        For an unreadable part, the value is the reason.
+        For an unreadable part, the value is the reason. Raises Unavailable if a silent store may have it intact.
         """
         for part in {summary.part for summary in summaries} - self._earlier.keys() - {newest.part}:
             try:
                 self._earlier[part] = await read_extent(self._stores, self._keyring, self._clock, part=part)
             except (Damaged, NotFound) as error:
+                if silent := await silent_stores(self._stores, [FORMAT]):
+                    raise Unavailable(
+                        f"part {part} of the log is unreadable without {', '.join(sorted(silent))} ({error.message})",
+                        hint="nothing was deleted; run the command again when all stores answer",
+                    ) from None
                 self._earlier[part] = error.message
         return {**self._earlier, newest.part: newest}
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.storage.stores.store import ObjectStore, list_keys
+from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_keys
 from threefold.storage.vault.presence import has_one, presence_of
 
 
@@ -35,3 +35,9 @@ async def absent_objects(
         if len(where.absent) < QUORUM:
             raise Unavailable(f"too few stores answer whether {key} exists", hint="run `threefold store status`")
     return {key: where.unknown for key, where in absent.items()}
+
+
+async def silent_stores(stores: Mapping[str, ObjectStore], keys: Iterable[str]) -> set[str]:
+    """Return the stores that do not answer for one of these objects."""
+    answers = [(name, await store.read(key, length=1)) for key in keys for name, store in stores.items()]
+    return {name for name, answer in answers if isinstance(answer, Unknown) and not isinstance(answer, Unreadable)}

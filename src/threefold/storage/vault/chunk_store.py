@@ -52,6 +52,7 @@ class Catalogue:
     found_on: Mapping[str, frozenset[str]]
     damaged: tuple[str, ...]  # ids without any readable copy or revision
     notes: tuple[str, ...]
+    unanswered: tuple[str, ...] = ()  # those of ``damaged`` that a silent store may have intact
 
 
 class Vault:
@@ -83,19 +84,20 @@ class Vault:
         """List all snapshots. Raises Unavailable if no store answers."""
         found_on, notes = await self._listed(manifests.PREFIX)
         latest: dict[str, Summary] = {}
-        damaged = []
+        damaged: dict[str, Exception] = {}
         ids = sorted(key.rpartition("/")[2] for key in found_on)
         for snapshot, summary in zip(ids, await _map_concurrently(ids, self._summary), strict=True):
             if isinstance(summary, Summary):
                 latest[original(snapshot)] = summary
             else:
-                damaged.append(snapshot)
+                damaged[snapshot] = summary
                 notes.append(f"snapshot {snapshot}: {summary.message}")
         lost = tuple(snapshot for snapshot in damaged if original(snapshot) not in latest)
         where = {key.rpartition("/")[2]: frozenset(names) for key, names in found_on.items()}
         # An id has the start in whole seconds, and then random digits.
         oldest_first = sorted(latest.values(), key=lambda each: (each.id.partition("-")[0], each.stopped))
-        return Catalogue(tuple(oldest_first), where, lost, tuple(notes))
+        unanswered = tuple(snapshot for snapshot in lost if isinstance(damaged[snapshot], Unavailable))
+        return Catalogue(tuple(oldest_first), where, lost, tuple(notes), unanswered)
 
     async def manifest(self, snapshot: str) -> Manifest:
         """Read the manifest of the snapshot or revision with exactly this id. Raises NotFound, Damaged, Unavailable."""

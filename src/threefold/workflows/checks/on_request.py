@@ -26,6 +26,7 @@ from threefold.workflows.checks.context import Context
 _LEADER_S: Final = 7.0  # until the leader has seen the request, run its checks, and written a beacon
 _CHECK_S: Final = 30.0
 _IS_STREAMING: Final = "SELECT 1 FROM pg_replication_slots WHERE slot_name = %s AND active"
+_HEALED_BY_UP: Final = "data-lost"  # so it must not keep `threefold up` from starting
 _POLL_S: Final = 0.5
 _OBSERVED: Final = (
     "files",
@@ -55,7 +56,7 @@ async def run_all(parts: Components) -> list[Checked]:
     own = {check.name: updated(check, (), found) for check, found in zip(checks, answers, strict=True)}
     of_leader = await _leaders_results(context, own)
     result = [
-        Checked(each, check.required, _is_accepted(each, check, context))
+        Checked(each, check.required and each.kind != _HEALED_BY_UP, _is_accepted(each, check, context))
         for check, found in zip(checks, answers, strict=True)
         for each in (*found, *(of_leader.get(check.name, ()) if check.of_leader else ()))
         if each.subject or each.severity is not Severity.OK

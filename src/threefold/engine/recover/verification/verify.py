@@ -94,7 +94,8 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
         report.problems.append(
             unrestorable("manifest-lost", snapshot_key(snapshot), "no copy of the manifest is readable")
         )
-        report.lost.append(snapshot_key(snapshot))
+        if snapshot not in catalogue.unanswered:
+            report.lost.append(snapshot_key(snapshot))
     places: dict[str, dict[bytes, ChunkLocation]] = {}
     used_by: dict[str, list[str]] = {}
     for summary in catalogue.summaries:
