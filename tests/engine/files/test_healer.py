@@ -21,7 +21,7 @@ from threefold.storage.files.catalogue import LostListError
 from threefold.storage.files.choice import Horizon
 from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.stores.store import Unknown, Unreadable
+from threefold.storage.stores.store import ABSENT, Unknown, Unreadable
 from threefold.storage.vault.chunk_store import Vault
 
 CONTENT = {"a": os.urandom(50_000), "folder/b": os.urandom(9000)}
@@ -133,11 +133,16 @@ async def test_an_agent_on_another_host_heals_after_wal_and_names_what_is_gone(s
     assert await stored_contents(stores) == CONTENT | {"a": b"new"}
 
 
-async def test_after_a_lost_entry_the_next_run_stores_all_files(stores, tmp_path):
+@pytest.mark.parametrize("answer", [ABSENT, Unreadable("no file")], ids=["absent", "reported"])
+async def test_after_a_lost_entry_the_next_run_stores_all_files(stores, tmp_path, monkeypatch, answer):
     async with keeping(stores, tmp_path, heals=True) as running:
         write_files(tmp_path, {"c": b"new"})
         await running.commit()
-        lose(stores, f"files/journal/{stores.name}/00000001/000000000001")
+        key = object_keys.slot_key(stores.name, 1, 1)
+        if answer is ABSENT:
+            lose(stores, key)
+        for store in stores.stores.values():
+            answer_for(store, [key], answer, monkeypatch)
         await report(stores)
         with pytest.raises(ThreefoldError, match="all are stored again"):
             await running.until(lambda: False, "the end of the run")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from threefold.engine.health.commit_wait import PrimaryState, problems
 from threefold.engine.health.forecast import PrimaryOutlook, Slot
 from threefold.engine.health.judgement import Core, Setup, Surroundings, judge
 from threefold.engine.health.protection import Commits, LeaderSeen, Protection, StoreSeen
+from threefold.workflows.checks.store_room import room_finding
 
 LEADER = LeaderSeen("streaming", "", 1.0)
 STORES = tuple(StoreSeen(name, "voting", True, 1.0) for name in ("S1", "S2", "S3"))
@@ -57,6 +59,16 @@ def test_the_primary_shows_a_wait_that_no_store_can_explain() -> None:
     assert whole(streaming, None, silent).protection is Protection.UNKNOWN
     assert whole(replace(streaming, waiting_s=8), None, silent).nobody_can_save
     assert whole(replace(streaming, waiting_s=8)).protection is Protection.PROTECTED  # a long statement commits
+
+
+@pytest.mark.parametrize(("full", "cause"), [(1, "does not report"), (3, "commits wait: 3 stores are full")])
+def test_full_stores_explain_a_silent_leader(full: int, cause: str) -> None:
+    faults = [room_finding(each.name, Mock(free=0)) for each in STORES[:full]]
+    core = Core(commits("ANY 1 (threefold)", SERVER), replace(LEADER, age_s=60), STORES)
+    found = judge(core, Surroundings(faults=faults)).whole
+    assert found.nobody_can_save
+    assert cause in found.reasons[0].text
+    assert ("prune" in found.reasons[0].remedy) == (full == 3)
 
 
 def test_the_guard_does_not_end_a_wait_for_another_standby() -> None:

@@ -8,6 +8,7 @@ import pytest
 from tests.support.sites.protect_process import site
 from tests.support.storage.files import stored_contents, write_files
 from tests.support.storage.stored_data import flip_bit
+from tests.support.waiting import until
 from threefold.assembly.bootstrap.files import set_stores
 from threefold.storage.stores.store import list_keys
 
@@ -41,7 +42,8 @@ async def test_packs_that_are_damaged_everywhere_are_sent_again():
         agent.signal(signal.SIGSTOP)
         try:
             assert await here.run("store", "scrub", log="scrub").ended() == 1
-            await here.status_when(lambda status: losses(status) == {"data-lost/files/uploads"})
+            found = await here.status_when(lambda status: losses(status) == {"data-lost/files/uploads"})
+            assert "data-lost" in str(found["files"])
         finally:
             agent.signal(signal.SIGCONT)
         await here.status_when(lambda status: not status["reasons"])
@@ -49,5 +51,23 @@ async def test_packs_that_are_damaged_everywhere_are_sent_again():
         listed = await here.done("list")
         assert [bool(each["unusable"]) for each in listed["snapshots"]] == [True, False]
         assert [each["of"] for each in listed["gone"]] == ["database"]
+        async with here.parts() as parts:
+            assert await stored_contents(set_stores(parts, "uploads")) == files
+
+
+async def test_a_snapshot_finds_that_the_servers_have_lost_the_newest_entry_of_the_files():
+    files = {f"scan-{number}": os.urandom(200_000) for number in range(6)}
+    async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
+        write_files(here.home / "uploads", files)
+        here.configure(more='[[files]]\nname = "uploads"\npath = "uploads"\n')
+        await here.protect()
+        agent = here.run("files", "run", log="agent")
+        await agent.wait_for_output("files stored")
+        await until(lambda: all(any(here.home.glob(f"{name}/objects/*/*")) for name in here.stores), "three copies")
+        for file in here.home.glob("S?/objects/*/*"):
+            file.unlink()
+        await here.run("snapshot").ended()
+        await agent.wait_for_output("all are stored again")
+        await here.status_when(lambda status: not status["reasons"])
         async with here.parts() as parts:
             assert await stored_contents(set_stores(parts, "uploads")) == files

@@ -393,7 +393,9 @@ class Reader(Client):
             scope = yield from self.connect(self._stores, membership)
             acked = checker.acknowledged_so_far()
             try:
-                found = yield from read_procedure.read_log(scope, checks_end=scope.decisive > 1)
+                found = yield from read_procedure.read_log(
+                    scope, checks_end=self.run.plan.caches and scope.decisive > 1
+                )
                 break
             except MembershipChangedError as changed:
                 membership = changed.membership

@@ -390,7 +390,7 @@ class Settings(_File):
             ),
         )
 
-    def warnings(self) -> list[str]:
+    def warnings(self, *, also_accepted: bool = False) -> list[str]:
         """Settings that are valid, but risky."""
         found = []
         if self.locks.period and len(self.locked_stores) < QUORUM:
@@ -399,7 +399,7 @@ class Settings(_File):
                 "lock"
             )
         domains = {(s.provider, s.region) for s in self.store}
-        if len(domains) > 1:
+        if len(domains) > 1 or ("failure-domains" in self.system.accept and not also_accepted):
             return found
         provider, region = domains.pop()
         domain = f"{provider or 'no provider given'}, {region or 'no region given'}"

@@ -379,6 +379,7 @@ def _contents(facts: Facts) -> Iterator[Finding]:
         if indexes := database.invalid_indexes:
             cause = f"unique indexes of {database.name} are invalid, and may accept duplicates: {_first_names(indexes)}"
             remedy = "\n".join(f"REINDEX INDEX {index};" for index in indexes)
+            remedy += "\n-- if that finds duplicates, remove them first, or drop the index"
             yield Finding(
                 f"invalid-indexes/{database.name}", Severity.WARNING, cause, remedy, subject="invalid indexes"
             )

@@ -122,13 +122,14 @@ async def find_lost(catalogue: Catalogue, suspects: Collection[str]) -> LostCont
 
 
 async def _shows_loss(stores: SetStores, *, was_stored: bool) -> bool:
-    """Decide, without loading the list of files, whether a needed object is absent.
+    """Decide, without loading the list of files, whether a needed object is absent or an entry is damaged.
 
     If the manifest or the beginning of the journal is lost, the set looks like one that was never stored. Only the
     objects that follow a first entry, or the agent's report, show the difference.
     """
-    if keys := await needed(stores):
-        return bool(await _absent(stores, keys))
+    lost_entries: list[str] = []
+    if keys := await needed(stores, lost_entries.append):
+        return bool(lost_entries or await _absent(stores, keys))
     if was_stored:
         return True
     for kind in (object_keys.CLAIMS, object_keys.PACKS):

@@ -133,6 +133,12 @@ def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondit
     return replace(condition, faults=faults, restore=left)
 
 
+def with_lost_data(condition: SetCondition, reasons: Sequence[Finding]) -> SetCondition:
+    """Add to a set's condition that the stores have lost its data, if that is among the system's ``reasons``."""
+    lost = {each.kind: each for each in reasons if each.id == f"data-lost/files/{condition.wanted.name}"}
+    return replace(condition, faults={**condition.faults, **lost}, rpo_s=None) if lost else condition
+
+
 def describe_left(left: RestoreLeft) -> str:
     """Put into words what an unfinished restore has yet to bring, such as "with 12 files (3.4 MB) to go"."""
     if left.files is None:

@@ -27,6 +27,8 @@ from threefold.engine.health.files_condition import SetCondition, with_files
 from threefold.engine.health.left_out import LEFT_OUT, LeftOut
 from threefold.engine.health.loss import Loss, loss_reasons
 from threefold.engine.health.protection import (
+    SILENT_LEADER,
+    TAKES_NO_REPORTS,
     Assessment,
     Commits,
     LeaderSeen,
@@ -36,6 +38,7 @@ from threefold.engine.health.protection import (
     state_of,
 )
 from threefold.kernel.finding import Finding, Severity, gravest_first
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.words import exact_duration
 from threefold.postgres.host_choice import HostState, conflict
 
@@ -133,7 +136,7 @@ class Health:
 
 def judge(core: Core, around: Surroundings) -> Health:
     """Combine all observations of a system into its state, with the reasons and the advice for the user."""
-    commits = _of_commits(core)
+    commits = _with_full_stores(_of_commits(core), around.faults)
     findings = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
     of_files = [fault for each in around.files for fault in each.faults.values() if fault.severity is Severity.WARNING]
     accepted = tuple(each for each in (*findings, *of_files) if each.is_fault and accepts(around.accept, each))
@@ -155,6 +158,22 @@ def judge(core: Core, around: Surroundings) -> Health:
         acceptable=tuple(faults),
         notes=tuple(each for each in findings if each.severity is Severity.NOTE),
     )
+
+
+def _with_full_stores(commits: Assessment, faults: Sequence[Finding]) -> Assessment:
+    """Name the full stores in place of a silent leader, which cannot report through them."""
+    full = [each for each in faults if each.consequence == TAKES_NO_REPORTS]
+    if len(full) < QUORUM:
+        return commits
+
+    def explained(reason: Finding) -> Finding:
+        """Return the reason with its cause, if it is about the leader's silence."""
+        if not reason.cause.startswith(SILENT_LEADER):
+            return reason
+        wait = WAIT if _says_that_commits_wait(reason) else ""
+        return replace(reason, cause=f"{wait}{len(full)} stores are full", remedy=full[0].remedy)
+
+    return replace(commits, reasons=tuple(map(explained, commits.reasons)))
 
 
 def _without(files: SetCondition, accepted: Collection[Finding]) -> SetCondition:

@@ -171,6 +171,8 @@ def assess(
     return Assessment(protection, measured, reasons)
 
 
+SILENT_LEADER: Final = "the DRaaS server does not report"
+TAKES_NO_REPORTS: Final = "it takes no commits, and no reports of the DRaaS server"  # of a full store
 GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 _HELD_BACK: Final = frozenset({Effect.BLOCKED, Effect.BOUNDED})
 _STATES: Final = {
@@ -239,7 +241,7 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
         text = "unknown whether the DRaaS server runs: it was idle, and is asked through the primary"
         yield Finding("leader", Severity.UNKNOWN, text, "threefold check", since_s=leader.age_s)
     elif leader.age_s > LEADER_SILENT_S:
-        text = f"the DRaaS server does not report{waiting}"
+        text = f"{SILENT_LEADER}{waiting}"
         if leader.age_s > _DAY_S and commits.problems == ():  # the primary does not confirm so long an absence
             text = "this machine's clock is far ahead of the DRaaS server's, or that server no longer reports"
         severity = Severity.CRITICAL if has_quorum else Severity.UNKNOWN

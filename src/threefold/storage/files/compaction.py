@@ -9,7 +9,7 @@ needed again, whatever runs at the same time.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import count, islice
 from typing import Final
@@ -263,17 +263,20 @@ async def _has_new_branch(catalogue: Catalogue) -> bool:
     return False
 
 
-async def needed(stores: SetStores) -> dict[str, int]:
+async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: None) -> dict[str, int]:
     """Return the objects that a recovery of the set reads: the size of each by key, or 0 where that is unknown.
 
-    Only the newest manifest without its pieces, and the headers of the journal since, are read. Raises Unavailable or
-    Damaged.
+    Only the newest manifest without its pieces, and the headers of the journal since, are read. ``on_lost`` gets the
+    key of each entry that no store has intact. Raises Unavailable or Damaged.
     """
     number, manifest = await newer_manifest(stores, 0) or (0, Manifest(objects.Summary(), (), (), ()))
     found = {object_keys.numbered(object_keys.MANIFESTS, stores.name, number): 0} if number else {}
     containers = list(manifest.containers)
     async for each in read_journal(stores, manifest.summary.run, manifest.summary.count, thorough=True):
-        found[object_keys.slot_key(stores.name, each.run, each.slot)] = 0
+        key = object_keys.slot_key(stores.name, each.run, each.slot)
+        found[key] = 0
+        if each.entry is None:
+            on_lost(key)
         rows = objects.unpack_rows(each.entry.chunks) if each.entry else ()
         containers += [each.entry.containers[at] for at in {row[1] for row in rows} if each.entry]
     return found | {each.key: each.base + each.size for each in containers}

@@ -24,7 +24,7 @@ from threefold.storage.files.objects import Place
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.reads import Reader
-from threefold.storage.stores.store import Gone, ObjectStore, Unknown, hangs, list_keys
+from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable, hangs, list_keys
 
 T = TypeVar("T")
 
@@ -177,6 +177,8 @@ class SetStores:
                     found.valid[name] = decode(key, body, self.keyring)
                 elif isinstance(body, Gone):
                     found.absent.add(name)
+                elif isinstance(body, Unreadable):
+                    found.damaged[name] = Damaged(f"{key} is damaged on {name}")
             except Damaged as damage:
                 found.damaged[name] = damage
 

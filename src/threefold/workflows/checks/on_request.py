@@ -126,18 +126,17 @@ def _is_accepted(finding: Finding, check: Check, context: Context) -> bool:
 
 
 def _unused(accepted: Iterable[str], checks: Sequence[Check], found: Sequence[Checked]) -> Iterator[Finding]:
-    """Name each id in [system] accept that seems misspelt. One whose fault is only absent now is not named."""
+    """Name each id in [system] accept that matches nothing, if its kind is unknown or has another fault."""
     kinds = {OVERDUE, *_OBSERVED, *(kind.partition("/")[0] for check in checks for kind in check.kinds)}
     kinds |= {each.finding.kind for each in found}
     open_kinds = {each.finding.kind for each in found if each.finding.is_fault and not each.accepted}
     for value in accepted:
-        if value.partition("/")[0] in open_kinds and not any(accepts([value], each.finding) for each in found):
-            cause = f"{quoted(value)} matches none of the present findings"
-            yield Finding(f"accept/{value}", Severity.NOTE, cause, "compare it with the ids above", subject="accept")
-        if not is_gap_key(value) and value.partition("/")[0] not in kinds:
-            cause = f"{quoted(value)} names no finding that can be accepted"
-            remedy = "copy the id from `threefold check`, or remove it from `accept` in [system]"
-            yield Finding(f"accept/{value}", Severity.WARNING, cause, remedy, subject="accept")
+        kind = value.partition("/")[0]
+        is_doubtful = not is_gap_key(value) and (kind in open_kinds or kind not in kinds)
+        if is_doubtful and not any(accepts([value], each.finding) for each in found):
+            cause = f"{quoted(value)} accepts nothing now: it is misspelt, or its finding is gone or cannot be accepted"
+            remedy = "correct it, or remove it from `accept` in [system]"
+            yield Finding(f"accept/{value}", Severity.NOTE, cause, remedy, subject="accept")
 
 
 def _without_repetitions(found: Sequence[Checked]) -> Iterator[Checked]:

@@ -116,7 +116,7 @@ async def check_keys(context: Context) -> list[Finding]:
             "choose another provider or region for one of them",
             subject="failure domains",
         )
-        for warning in parts.settings.warnings()
+        for warning in parts.settings.warnings(also_accepted=True)
     ]
     return findings
 

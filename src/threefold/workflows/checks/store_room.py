@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from threefold.engine.health.protection import TAKES_NO_REPORTS
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import size
 from threefold.storage.room import Room
@@ -36,5 +37,4 @@ def room_finding(store: str, room: Room) -> Finding:
     if room.free:
         cause = f"store {store} has only {size(room.free)} free, and holds {size(room.used)}"
         return Finding(name, Severity.WARNING, cause, _REMEDY, _CONSEQUENCE)
-    consequence = "it takes no commits, and no reports of the DRaaS server"
-    return Finding(name, Severity.WARNING, f"store {store} is full", _REMEDY, consequence)
+    return Finding(name, Severity.WARNING, f"store {store} is full", _REMEDY, TAKES_NO_REPORTS)

@@ -11,6 +11,7 @@ from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.applications import lacking_files
 from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.files_condition import with_lost_data
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.kernel.finding import Finding
@@ -52,6 +53,7 @@ def concluded(
         status,
         assessment=health.whole,
         database=health.database,
+        files=tuple(with_lost_data(each, health.whole.reasons) for each in status.files),
         accepted=health.accepted,
         acceptable=health.acceptable,
         notes=health.notes,

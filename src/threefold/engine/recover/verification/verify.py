@@ -256,7 +256,8 @@ def _report_missing_copies(
             report.problems.append(_unknown(name, key, "the store gives an error or no answer"))
         elif name not in on:
             what = f"it is missing or incomplete; {len(on)} of the other stores have it"
-            report.problems.append(bad_copy("missing", name, key, what, _MISSING_REMEDY))
+            remedy = _MISSING_REMEDY if on or unknown else "see `threefold status`"
+            report.problems.append(bad_copy("missing", name, key, what, remedy))
 
 
 def _unknown(store: str, key: str, what: str) -> Finding:
