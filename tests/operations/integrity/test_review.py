@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -10,7 +11,7 @@ from tests.support.storage.pruning import DAY, history, prune
 from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, T0, create_stored_data, keys_of
 from threefold.engine.health.integrity import DATABASE, KEY, Damage, read_integrity, record_integrity
-from threefold.engine.health.integrity_signal import POLL_S, keep_healed
+from threefold.engine.health.integrity_signal import POLL_S, announce, keep_healed
 from threefold.engine.recover.plan.log import open_quorum_log
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import Unavailable
@@ -142,3 +143,13 @@ async def test_without_wal_the_record_is_read_only_at_the_start():
     await CLOCK.sleep(3 * POLL_S)
     await cancel_and_wait(task)
     assert len(reads) == 1
+
+
+async def test_each_process_with_the_same_master_key_learns_of_a_change():
+    healers = [AsyncMock(return_value=True) for _ in range(3)]
+    tasks = [asyncio.create_task(keep_healed("shared", each, lambda: 1, KEYRING, CLOCK)) for each in healers]
+    await CLOCK.sleep(1)
+    announce(KEYRING, ["shared"])
+    await CLOCK.sleep(5)
+    await cancel_and_wait(*tasks)
+    assert [each.call_count for each in healers] == [2, 2, 2]

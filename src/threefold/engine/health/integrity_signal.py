@@ -18,6 +18,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 
 POLL_S: Final = 900.0
+_MAX_LISTENERS: Final = 256
 _TICK_S: Final = 1.0
 _FIRST_RETRY_S: Final = 2.0
 _MAX_RETRY_S: Final = 3600.0
@@ -26,8 +27,9 @@ _MAX_RETRY_S: Final = 3600.0
 def announce(keyring: Keyring, subjects: Iterable[str]) -> None:
     """Tell the processes on this host that the record has changed for these subjects."""
     for subject in subjects:
-        with suppress(OSError), _new_socket() as sender:  # usually because no process listens
-            sender.sendto(b"", _address(keyring, subject))
+        for address in _addresses(keyring, subject):
+            with suppress(OSError), _new_socket() as sender:  # usually because no process listens
+                sender.sendto(b"", address)
 
 
 async def keep_healed(
@@ -38,9 +40,11 @@ async def keep_healed(
     ``heal`` returns whether nothing is left to do. Otherwise it is called again, after pauses that double.
     """
     pause_s = _FIRST_RETRY_S
-    address = _address(keyring, subject)
     with _new_socket() as receiver:
-        _is_announced(receiver, address)
+        for address in _addresses(keyring, subject):
+            with suppress(OSError):  # another process has this one
+                receiver.bind(address)
+                break
         while True:
             position = wal_position()
             is_done = await heal()
@@ -50,15 +54,13 @@ async def keep_healed(
             while clock.monotonic() < retry_at:
                 await clock.sleep(_TICK_S)
                 is_poll_due = clock.monotonic() >= poll_at and wal_position() != position
-                if _is_announced(receiver, address) or is_poll_due:
+                if _is_announced(receiver) or is_poll_due:
                     break
 
 
-def _is_announced(receiver: socket.socket, address: bytes) -> bool:
-    """Take one datagram, if one has arrived. The socket gets its address as soon as no other process has that."""
+def _is_announced(receiver: socket.socket) -> bool:
+    """Take one datagram, if one has arrived."""
     try:
-        if not receiver.getsockname():
-            receiver.bind(address)
         receiver.recv(1)
     except OSError:
         return False
@@ -72,6 +74,7 @@ def _new_socket() -> socket.socket:
     return made
 
 
-def _address(keyring: Keyring, subject: str) -> bytes:
-    """Return the socket's address. The id of the master key tells the systems of a host apart."""
-    return b"\0threefold-" + sha256(f"{keyring.key_id} {subject}".encode()).hexdigest().encode()
+def _addresses(keyring: Keyring, subject: str) -> list[bytes]:
+    """List the addresses of a subject's listeners: systems can share a master key, and a system has several servers."""
+    digest = sha256(f"{keyring.key_id} {subject}".encode()).hexdigest()
+    return [f"\0threefold-{digest}-{number}".encode() for number in range(_MAX_LISTENERS)]
