@@ -171,7 +171,7 @@ async def test_wrong_keys_targets_folders_versions_and_damaged_objects() -> None
             await env.stores["S1"].ready()
             result = await env.recover("--passphrase-file", _passphrase(env))
             await clients.check_commits()
-            assert any("S1 answered 500 ObjectDamaged" in note for note in result["notes"]), result["notes"]
+            assert any("is damaged on S1" in note for note in result["notes"]), result["notes"]
         finally:
             shutil.rmtree(into.parent)
 

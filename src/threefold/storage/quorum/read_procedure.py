@@ -40,6 +40,7 @@ from threefold.storage.quorum.slot_view import (
 from threefold.storage.stores.store import Page
 
 _SLOT_ZEROS_AT_ONCE = 8
+_PROOF_S = 5.0  # a store that lists an entry beyond the end, and does not deliver it, must not stop a recovery
 _MAX_DAMAGED_READS = 3  # damage in transit does not repeat
 
 
@@ -97,7 +98,7 @@ def _has_gap(scope: Scope, head: LogObject, found: LogState) -> Procedure[bool]:
     (following,) = yield from read_slots(scope, epoch, [last + 1])
     if following.entry is not None:
         return False
-    answers: Answers = yield FanOut(tuple(reads))
+    answers: Answers = yield FanOut(tuple(reads), lambda _: True, _PROOF_S)
     entries = filter(None, (decode_answer(scope.codec, each) for each in answers.values()))
     return any(each.header.epoch == epoch and each.header.slot > last + window_of(head) for each in entries)
 

@@ -176,12 +176,10 @@ class Reader:
         """
         began = self._clock.monotonic()
         answer = await self._stores[name].read(key, start=start, length=length)
-        if isinstance(answer, Unreadable):
-            return Damaged(answer.reason)
         if isinstance(answer, Unknown):
             self._measured_rate[name] = 4 * self._rate(name)
         if not isinstance(answer, bytes):
-            return answer
+            return Damaged(answer.reason) if isinstance(answer, Unreadable) else answer
         self._measured(name, (self._clock.monotonic() - began) / size)
         try:
             accepted = await accept(answer)
