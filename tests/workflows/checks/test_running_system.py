@@ -62,3 +62,19 @@ async def test_each_service_with_earlier_settings_is_named_until_its_restart() -
         await shows(here, "settings-outdated/sentinel")
         sentinel.kill()
         await shows(here)
+
+
+async def test_the_leader_watches_a_new_set_without_a_restart() -> None:
+    async with site() as here:
+        leader = start(here, "protect")
+        await answers(leader, "/readyz", 200)
+        await here.done("snapshot")
+        (here.home / "uploads").mkdir()
+        here.configure(more='[[files]]\nname = "uploads"\npath = "uploads"\n')
+        await here.primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'FIRST 2 (threefold, threefold_files)'")
+        await here.primary.sql("SELECT pg_reload_conf()")
+        await answers(leader, "/metrics", 200, 'id="files-agent/threefold_files"')
+        await leader.wait_for_output("threefold files run; or to go on without it")
+        here.run("files", "run", log="agent")
+        await answers(leader, "/metrics", 200, 'state="protected",system="crm"} 1')
+        await shows(here)

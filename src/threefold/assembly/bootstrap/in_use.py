@@ -26,7 +26,5 @@ def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, s
     used["[system]"] = repr(settings.system.model_copy(update={"accept": ()}))
     used["the master key"] = f"{keyring.key_id} {keyring.newest}"
     used[FOLDER] = str(settings.folder)
-    if role == "protect":
-        used["[[files]]"] = repr(sorted((each.name, each.standby, each.wait) for each in settings.files))
     key = keyring.subkey("settings in use", keyring.founding)
     return {name: hmac.digest(key, text.encode(errors="replace"), "sha256")[:6].hex() for name, text in used.items()}

@@ -30,6 +30,7 @@ class LeaderFeed:
         self.archives = True  # false once the leader has seen that archive_mode is off
         self.not_production: Finding | None = None  # set while this process's primary is a copy, or replaced
         self.primary: PrimaryAddress | None = None  # the one for which this process has last led
+        self.awaited_agents: tuple[str, ...] | None = None  # by the present settings; None: as at the start
         self.checks: Results = {}  # the newest leader's results, with which this process would begin its own beacon
         self.checks_asked_at = -inf  # when `threefold check` last asked the leader to repeat them
         self._own = False

@@ -419,6 +419,8 @@ class PrimaryWatch:
             return False
         now = self._deps.clock.monotonic()
         state = replace(answer.state, lags_s=self._lags.observe(answer.state.senders, now))
+        if (awaited := self._deps.feed.awaited_agents) is not None:
+            state = replace(state, agents=awaited)
         found = problems(state, sync=self._sync, us=self._us, expected=self._system_identifier)
         self._agents, self._guard = state.agent_links, state.guard
         self._started = answer.started

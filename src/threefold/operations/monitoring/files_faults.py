@@ -64,6 +64,11 @@ class FilesFaults:
         self._starting_since: dict[str, float] = {}
         self._open_since: dict[str, float] = {}
 
+    def follow(self, sets: Sequence[WantedSet]) -> None:
+        """Watch these sets from now on, and keep what is known of their agents."""
+        self.sets = sets
+        self._beacons = {each.standby: self._beacons.get(each.standby, Cached(self._clock)) for each in sets}
+
     async def run(self, leads: Callable[[], bool], access: StoreAccess) -> None:
         async def read(standby: str) -> BeaconSeen | None:
             seen = await find_agent(access.stores, access.keyring, standby)

@@ -107,8 +107,7 @@ class SystemMonitor:
             )
         if self.heartbeat is not None:
             refresh["the heartbeat"] = partial(self.heartbeat.run, self._for_heartbeat, self._clock, self._report)
-        if self.files.sets:
-            refresh["the state of the files"] = partial(self.files.run, self._leads, access)
+        refresh["the state of the files"] = partial(self.files.run, self._leads, access)
         try:
             async with background_tasks(refresh, self._clock, self._report):
                 yield

@@ -14,5 +14,5 @@ KINDS: Final = ("data-lost", "moments-lost", "scrub-failed", "verify-failed")
 
 async def check_record(context: Context) -> list[Finding]:
     """Return the findings of the stored record. The leader uses the copy that it reads at each refresh."""
-    sets = [each.name for each in context.settings.files]
+    sets = [each.name for each in context.present_settings.files]
     return integrity_findings(await known(context.records.integrity), sets, context.parts.stores)

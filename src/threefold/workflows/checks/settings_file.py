@@ -1,7 +1,8 @@
-"""Follows the settings file of a running process, without applying it."""
+"""Follows the settings file of a running process."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -9,9 +10,13 @@ from threefold.assembly.settings.sections import Settings, load
 
 
 class SettingsFile:
-    """The file from which a process has loaded its settings. ``newest`` is its last valid content."""
+    """The file from which a process has loaded its settings.
 
-    def __init__(self, path: Path, loaded: Settings) -> None:
+    ``newest`` is its last valid content, which `read` also gives to ``on_change``.
+    """
+
+    def __init__(self, path: Path, loaded: Settings, on_change: Callable[[Settings], None]) -> None:
+        self._on_change = on_change
         self.path = path
         self.newest = loaded
         self._content: bytes | None = None
@@ -24,4 +29,5 @@ class SettingsFile:
         if content != self._content:
             self.newest = load(self.path)
             self._content = content
+            self._on_change(self.newest)
         return self.newest
