@@ -5,6 +5,7 @@ import pytest
 from tests.support.monitoring.receivers import webhook
 from tests.support.monitoring.scraping import WAIT_S, answers, start
 from tests.support.sites.protect_process import Site, site, until
+from tests.support.waiting import Polls
 
 pytestmark = [pytest.mark.long, pytest.mark.extra]
 
@@ -74,7 +75,9 @@ async def test_the_leader_watches_a_new_set_without_a_restart() -> None:
         await here.primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'FIRST 2 (threefold, threefold_files)'")
         await here.primary.sql("SELECT pg_reload_conf()")
         await answers(leader, "/metrics", 200, 'id="files-agent/threefold_files"')
-        await leader.wait_for_output("threefold files run; or to go on without it")
+        async for _ in Polls("the hint to start the agent"):
+            if "threefold files run" in str((await here.leader()).commits.problems):
+                break
         here.run("files", "run", log="agent")
         await answers(leader, "/metrics", 200, 'state="protected",system="crm"} 1')
         await shows(here)
