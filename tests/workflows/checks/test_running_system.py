@@ -66,14 +66,12 @@ async def test_each_service_with_earlier_settings_is_named_until_its_restart() -
 
 
 async def test_the_leader_watches_a_new_set_without_a_restart() -> None:
-    async with site() as here:
+    async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
         leader = start(here, "protect")
-        await answers(leader, "/readyz", 200)
+        await leader.wait_for_output('"streaming"')
         await here.done("snapshot")
         (here.home / "uploads").mkdir()
         here.configure(more='[[files]]\nname = "uploads"\npath = "uploads"\n')
-        await here.primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'FIRST 2 (threefold, threefold_files)'")
-        await here.primary.sql("SELECT pg_reload_conf()")
         await answers(leader, "/metrics", 200, 'id="files-agent/threefold_files"')
         async for _ in Polls("the hint to start the agent"):
             if "threefold files run" in str((await here.leader()).commits.problems):
