@@ -68,7 +68,7 @@ async def test_each_service_with_earlier_settings_is_named_until_its_restart() -
 async def test_the_leader_watches_a_new_set_without_a_restart() -> None:
     async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
         leader = start(here, "protect")
-        await leader.wait_for_output('"streaming"')
+        await until(here.leader, "the first beacon")
         await here.done("snapshot")
         (here.home / "uploads").mkdir()
         here.configure(more='[[files]]\nname = "uploads"\npath = "uploads"\n')
