@@ -16,6 +16,7 @@ from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.upgrading import BEFORE_REGISTRATION, RELEASED, Build, earlier_build, empty_cluster, pg_upgrade
 from threefold.assembly.bootstrap.components import site_of
 from threefold.assembly.bootstrap.failover import standby_manager_of
+from threefold.engine.standby.machine_fit import OPEN_ANYWAY
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
@@ -201,6 +202,7 @@ async def test_another_minor_release_continues_the_log() -> None:
             await clients.progress(5)
             assert (await build.run("list"))["earlier_parts"] == []
             assert await sites.switches() == ()
+            (sites.folders[AWAY] / OPEN_ANYWAY).touch()  # the standby's earlier release is also built without lz4
             here.primary.server.kill()
             await sites.step("serving")
             sites.move_to(AWAY)
