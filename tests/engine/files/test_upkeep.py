@@ -55,7 +55,8 @@ async def _released_upkeep_leaves_the_files(here: Site, released: Build) -> None
     here.configure(more='[retention]\ngrace = "0s"\n', to="released.toml")
     current, here.config = here.config, here.home / "released.toml"
     await released.run("prune")
-    assert (await released.run("store", "scrub"))["unmended"] == 0
+    scrubbed = await released.run("store", "scrub")
+    assert scrubbed["unmended"] == 0, str(scrubbed["findings"])
     here.config = current
     assert await _file_keys(here) == before
 
