@@ -5,7 +5,8 @@ import pytest
 from tests.support.sites.catch_up import add_replica, catch_up, follow_all, promote
 from tests.support.sites.protect_process import Site, site
 from threefold.assembly.bootstrap.components import primary_of
-from threefold.engine.check.log_check import LogCheck, check_log
+from threefold.engine.check.log_check import LogCheck, _of_failed_read, check_log
+from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 
 
 async def _check(here: Site, switch: int = 0) -> LogCheck:
@@ -35,3 +36,8 @@ async def test_a_catch_up_is_seen_until_a_promotion_without_one() -> None:
         await replica.server.start()
         await promote(here, replica)
         assert not (await _check(here)).caught_up
+
+
+def test_only_damage_counts_as_a_lost_log() -> None:
+    errors = (Damaged("bad bytes"), UnknownMasterKey("0123abcd"), Unavailable("no answer"))
+    assert [_of_failed_read(each).id for each in errors] == ["data-lost/log", "log-unchecked", "log-unchecked"]

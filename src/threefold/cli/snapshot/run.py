@@ -80,7 +80,7 @@ async def snapshot(given: SnapshotOptions) -> None:
                     await check_membership(parts)
                     locked = await _lock(parts, vault, taken.summary.id) if parts.settings.locks.period else None
             except ThreefoldError as error:
-                if isinstance(error.__cause__ or error, Damaged):
+                if isinstance(error, Damaged) or isinstance(error.__cause__, Damaged):
                     await _look_for_lost_data(parts, output.warn)
                 raise
         await keep_reserves(parts.stores)

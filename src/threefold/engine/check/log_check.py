@@ -17,7 +17,7 @@ from threefold.engine.protect.comparison import Comparison, HeldBack, compare
 from threefold.engine.protect.continuity import Continuation, NewPart
 from threefold.engine.protect.log_init import is_uninitialised, open_or_create_log
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError
+from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.keys import Keyring
@@ -75,16 +75,11 @@ async def check_log(
         lost = await invalidated(primary.dsn, primary.slot)
     except (BadInput, Refused, HeldBack, Barred) as error:
         return LogCheck(Finding("log-refused", Severity.CRITICAL, error.message, error.hint, subject=_NAME))
-    except Damaged as error:
-        cause = f"the log is unreadable ({error.message})"
-        remedy = "run `threefold store scrub`, and then see `threefold status`"
-        return LogCheck(Finding("data-lost/log", Severity.CRITICAL, cause, remedy, "a recovery would fail", _NAME))
     except MembershipChangedError:
         cause = "a store is being replaced: check the log again when that is finished"
         return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))
     except ThreefoldError as error:
-        cause = f"unknown whether the primary continues the log: {error.message}"
-        return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject=_NAME))
+        return LogCheck(_of_failed_read(error))
     with suppress(ThreefoldError):
         judgement = await judge_primary(primary, stores, keyring, clock) if decision else None
         if judgement and judgement.standing.needs_person and not is_chosen(judgement.server, judgement.chain):
@@ -113,6 +108,16 @@ async def held_back(
     except (ThreefoldError, MembershipChangedError) as error:
         return error if isinstance(error, HeldBack) else None
     return None
+
+
+def _of_failed_read(error: ThreefoldError) -> Finding:
+    """Describe why the log could not be compared. A master key that this host lacks is no loss of data."""
+    if isinstance(error, Damaged) and not isinstance(error, UnknownMasterKey):
+        cause = f"the log is unreadable ({error.message})"
+        remedy = "run `threefold store scrub`, and then see `threefold status`"
+        return Finding("data-lost/log", Severity.CRITICAL, cause, remedy, "a recovery would fail", _NAME)
+    cause = f"unknown whether the primary continues the log: {error.message}"
+    return Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject=_NAME)
 
 
 def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Finding:
