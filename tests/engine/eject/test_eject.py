@@ -61,6 +61,10 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
             await env.primary.sql("SELECT pg_switch_wal()")  # a later run does not read this segment again
             await fill_table(env.primary, 2000)
             await env.primary.sql("CREATE UNLOGGED TABLE cache (id serial PRIMARY KEY)")
+            await env.primary.sql(
+                "CREATE UNLOGGED TABLE loaded (id serial PRIMARY KEY); INSERT INTO loaded DEFAULT VALUES; "
+                "ALTER TABLE loaded SET LOGGED; INSERT INTO loaded DEFAULT VALUES"
+            )
             expected = await env.primary.sql(COUNT)
             await env.whole()
             protecting.kill()
@@ -96,6 +100,7 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
                 await until(lambda: _promoted(port), "promotion")
                 assert await _query(port, COUNT) == expected
                 assert await _query(port, "INSERT INTO cache DEFAULT VALUES RETURNING id") == [(1,)]
+                assert await _query(port, "INSERT INTO loaded DEFAULT VALUES RETURNING id") == [(34,)]
                 await _query(port, "INSERT INTO customer (name, note) VALUES ('after', 'the disaster') RETURNING id")
                 assert await _query(port, "SELECT count(*) FROM in_fast") == [(100,)]
                 assert list((ejected / f"recovered-{oid}").glob("PG_*/*/*"))

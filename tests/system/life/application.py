@@ -25,6 +25,7 @@ _OWNER = "shop_owner"
 _SCHEMA = f"""
 CREATE TABLE commits (number int PRIMARY KEY);
 CREATE TABLE documents (name text PRIMARY KEY, text text);
+CREATE TABLE invoices (number serial PRIMARY KEY);
 CREATE TABLE users (login text PRIMARY KEY);
 INSERT INTO users {LOGINS} WHERE n <= 300
 """
@@ -144,6 +145,10 @@ class Application:
         paths = [*self.uploads.glob("[!.]*"), *self.uploads.glob("[!.]*/**/[!.]*")]
         files = {str(path.relative_to(self.uploads)): _text_of(path) for path in paths if path.is_file()}
         return Content(commits, rows, files)
+
+    def write_invoice(self) -> None:
+        """Takes a number from a sequence, which fails if that is behind its table."""
+        self.sql("INSERT INTO invoices DEFAULT VALUES")
 
     def use_unlogged_tables(self) -> None:
         """Inserts a row into each unlogged table, and dumps a database that has one. Raises Failed."""

@@ -106,4 +106,5 @@ def inspect(world: World, moment: Moment, check: str, options: str = "") -> None
         prepare(world, site)
     judge(world, site, attempt(world, site, f"{BY_THE_SHEET} {options}", moment), moment, check)
     site.application.use_unlogged_tables()
+    site.application.write_invoice()
     erase(site)

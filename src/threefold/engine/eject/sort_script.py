@@ -14,6 +14,7 @@ from typing import Final
 from threefold.kernel.sql_text import plain_literal
 from threefold.postgres import text_indexes
 from threefold.postgres.collations import IN_USE, digests_query
+from threefold.postgres.server import copied_sequences
 from threefold.postgres.server.single_user import SESSION
 from threefold.postgres.server.unlogged_sequences import REPAIR_COMMAND
 from threefold.storage.vault.server_record import Collation
@@ -24,6 +25,7 @@ _SCRIPT: Final = """\
 #!/bin/sh
 # Replays the WAL in the data folder $1 while no client can connect. If this machine sorts text differently than the
 # old server did, it then rebuilds the affected indexes. No server can start on the folder until that has succeeded.
+# It also advances the sequences of a copied database, which PostgreSQL's replay can leave behind their rows.
 set -eu
 data=$(realpath "$1")
 lock="data_directory = '/this recovery is unfinished: run {script} again'"
@@ -88,6 +90,7 @@ def sort_script(recorded: Iterable[Collation]) -> str:
         "CREATE TEMP TABLE recorded (definition text[], digests text[])",
         "CREATE TEMP TABLE changed (oid oid)",
         *(_insert(each) for each in dict.fromkeys(recorded) if each.sorting),
+        copied_sequences.advance_statement(copied_sequences.REPLAY_START_SQL),
         _compare(),
         _rebuild(),
         *text_indexes.record_versions(_CHANGED),

@@ -35,6 +35,7 @@ from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Account, Binaries, account
+from threefold.postgres.server.copied_sequences import MANUAL_REPAIR
 from threefold.postgres.server.process import Server
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
@@ -127,6 +128,11 @@ async def _recover(
         else:
             promoted = None
             await _leave_to_user(work, destination, files, binaries, owner)
+            if replay.creates_database:
+                progress_log.note(
+                    "the log creates a database. If that is a copy of another one, its sequences will be behind its "
+                    f"rows: recover with --start, or {MANUAL_REPAIR}"
+                )
     except BaseException:
         if (destination.into / "recovery.signal").exists():  # PostgreSQL removes it when it has reached the target
             destination.withhold()

@@ -16,6 +16,7 @@ The package `failover` decides about it: `failover/agent.py` and `failover/site_
 
 `settings_follower.py` adopts the primary's newer settings, and `differences.py` lists what still differs.
 `machine_fit.py` compares the two machines, and rebuilds indexes at the promotion if they sort differently.
+`sequences.py` repairs the sequences that the replay has left wrong.
 
 `files_copy.py` keeps the standby's copy of the application's files, in the place that `files_place.py` describes, and
 removes surplus files with `files/sweep.py`. In a switch, `failover/switching/site_files.py` completes these copies.

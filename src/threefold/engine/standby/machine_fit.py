@@ -26,12 +26,12 @@ from threefold.engine.recover.machine.sort_history import with_unknown_order
 from threefold.engine.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.engine.recover.replay.opening import reserved
 from threefold.engine.recover.replay.private_replay import privately
+from threefold.engine.standby import sequences
 from threefold.engine.standby.folder import update_marker
 from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.postgres.conninfo import database_name
-from threefold.postgres.server import unlogged_sequences
 from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord, from_json, to_json
 
@@ -145,7 +145,7 @@ class MachineFit:
         """Decide whether the promotion has to check the indexes or repair sequences. True also if that is unknown."""
         try:
             await self.assess(runner)
-            if await asyncio.to_thread(unlogged_sequences.any_unwritten, self._data_dir):
+            if await sequences.need_repair(runner):
                 return True
         except (ThreefoldError, OSError):
             return True
@@ -178,8 +178,7 @@ class MachineFit:
                 await runner.launch(write=False)
                 if (self._data_dir / "standby.signal").exists():
                     await server.promote(timeout=math.inf)
-            with disk_errors(self._data_dir):
-                await asyncio.to_thread(unlogged_sequences.repair, self._data_dir)
+            failures = await sequences.repair(server)
             try:
                 await indexes.run(server)
             except NotOpened as error:
@@ -189,7 +188,7 @@ class MachineFit:
         await runner.launch(write=False)
         allowed.unlink(missing_ok=True)
         self._refusal = None
-        return indexes.outcome()
+        return [*indexes.outcome(), *failures]
 
     def forget(self) -> None:
         """Clear the comparison from the marker, and the permission to open the database anyway.

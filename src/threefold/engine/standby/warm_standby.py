@@ -106,7 +106,9 @@ class Standby:
             return Prepared(made.how, made.snapshot, made.bytes_needed, made.bytes_fetched, why)
         record = None if (self.data_dir / "postgresql.conf").exists() else await newest_record(self._deps)
         with disk_errors(self.data_dir):
-            update_marker(self.data_dir, foreign="", adapted=False, notes=[], machine={})
+            update_marker(
+                self.data_dir, foreign="", adapted=False, notes=[], machine={}, replay_start=str(control.checkpoint)
+            )
             if record is not None:
                 with keeping_notes(self.data_dir, self._deps.progress) as notes:
                     write_files(self.data_dir, notes, record)

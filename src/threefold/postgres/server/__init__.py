@@ -6,4 +6,6 @@ on a data folder. control.py reads the control file, and folders.py the links to
 
 Two modules run PostgreSQL without opening a server: single_user.py runs SQL on a stopped one, and accepted_settings.py
 finds the settings with which it would not start. temporary_folder.py creates a folder that the server's user can reach.
+
+unlogged_sequences.py and copied_sequences.py repair the sequences that PostgreSQL's replay leaves wrong.
 """

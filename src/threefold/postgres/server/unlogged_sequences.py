@@ -19,8 +19,8 @@ from typing import Final
 from threefold.postgres.wal.layout import PAGE_BYTES
 
 _INIT_FORKS: Final = ("base/*/*_init", "pg_tblspc/*/PG_*/*/*_init")
-_ZEROS: Final = bytes(PAGE_BYTES)
-_SEQUENCE_MAGIC: Final = (0x1717).to_bytes(8, "little")  # ends the page of a sequence
+ZEROS: Final = bytes(PAGE_BYTES)
+SEQUENCE_MAGIC: Final = (0x1717).to_bytes(8, "little")  # ends the page of a sequence
 
 # `repair` for a shell in the data folder, where Threefold does not run.
 REPAIR_COMMAND: Final = (
@@ -31,7 +31,7 @@ REPAIR_COMMAND: Final = (
 
 def any_unwritten(data_dir: Path) -> bool:
     """Decide whether a promotion of this standby would now leave a sequence without content. Raises OSError."""
-    return any(_first_page(fork) == _ZEROS for fork in _init_forks(data_dir))
+    return any(first_page(fork) == ZEROS for fork in _init_forks(data_dir))
 
 
 def repair(data_dir: Path) -> None:
@@ -41,8 +41,8 @@ def repair(data_dir: Path) -> None:
     """
     for fork in _init_forks(data_dir):
         sequence = fork.with_name(fork.name.removesuffix("_init"))
-        page = _first_page(fork)
-        if page.endswith(_SEQUENCE_MAGIC) and _first_page(sequence) == _ZEROS:
+        page = first_page(fork)
+        if page.endswith(SEQUENCE_MAGIC) and first_page(sequence) == ZEROS:
             with sequence.open("r+b", buffering=0) as file:
                 file.write(page)
                 os.fsync(file.fileno())
@@ -53,7 +53,8 @@ def _init_forks(data_dir: Path) -> Iterator[Path]:
         yield from data_dir.glob(pattern)
 
 
-def _first_page(path: Path) -> bytes:
+def first_page(path: Path) -> bytes:
+    """Read the first page of a relation's file; it is empty if the file is gone. Raises OSError."""
     try:
         with path.open("rb") as file:
             return file.read(PAGE_BYTES)

@@ -18,8 +18,11 @@ INSERT INTO ir_attachment VALUES (DEFAULT, 'ab/' || repeat('ab', 20), 3, repeat(
 def copy_database(world: World, site: Site) -> None:
     """The owner replaces the application's database by a copy. `max_wait` holds while no database has its name."""
     application, name = site.application, world.database
+    application.write_invoice()
     application.disconnect()
     application.as_owner(f"CREATE DATABASE copied TEMPLATE {name}")
+    with application.connect("copied") as connection:  # before a checkpoint, so that PostgreSQL logs no number
+        connection.execute("INSERT INTO invoices DEFAULT VALUES")
     application.as_owner(f"ALTER DATABASE {name} RENAME TO former")
     checks.until_protected(site)
     application.as_owner("DROP DATABASE former")

@@ -35,7 +35,7 @@ from threefold.engine.recover.wal.feed import WalFeed
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
 from threefold.kernel.progress import Progress
-from threefold.postgres.server import unlogged_sequences
+from threefold.postgres.server import copied_sequences, unlogged_sequences
 from threefold.postgres.server.control import read_control
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import ServerRecord
@@ -92,8 +92,8 @@ class Opening:
     async def _open(self, record: ServerRecord | None) -> Promoted:
         """Write the settings, replay the log, do the work that must precede the first client, and start the server.
 
-        That work is the rebuild of indexes and the caller's last check. The folder stays reserved for as long as a
-        client could get a wrong or incomplete database from it.
+        That work is the rebuild of indexes, the caller's last check and the repair of sequences. The folder stays
+        reserved for as long as a client could get a wrong or incomplete database from it.
         """
         server, destination, last_check = self.server, self.replay.destination, self.connections.last_check
         is_long = self.rest is not None or self.replay.stop.end - self.plan.snapshot.start >= LONG_LOG_BYTES
@@ -106,13 +106,30 @@ class Opening:
                 await self.indexes.run(server)
             if last_check:
                 await check_while_stopped(destination, last_check)
+            repaired = await self._advance_sequences(promoted)
             if reserves:  # the recovery's own commits must not count as a use of the folder (machine/first_checks.py)
                 control = await read_control(server.binaries, server.data_dir)
                 destination.amend_marker(replay_end=str(control.checkpoint))
-        if (reserves or last_check) and not self.connections.isolated:
+        if (reserves or last_check or repaired) and not self.connections.isolated:
             await server.start()
         await self.connections.separate(server)  # an isolated copy is started there
         return promoted
+
+    async def _advance_sequences(self, promoted: Promoted) -> bool:
+        """Advance the sequences that the replay has left behind. Return True if there were any; the server is stopped.
+
+        A log that copies a database is replayed privately, so the server usually has stopped already.
+        """
+        server = self.server
+        with disk_errors(server.data_dir):
+            since = copied_sequences.replay_start(server.data_dir / copied_sequences.USED_LABEL)
+            affected = await asyncio.to_thread(copied_sequences.affected_databases, server.data_dir, since, promoted.at)
+        if not affected:
+            return False
+        await server.stop("fast", timeout=math.inf)
+        for failure in await copied_sequences.advance(server, affected, since):
+            self.progress.note(failure)
+        return True
 
     async def _replay(self, *, private: bool, is_long: bool) -> Promoted:
         """Run PostgreSQL until it is promoted, check that it reached the target, and put its final settings in place.

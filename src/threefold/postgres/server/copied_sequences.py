@@ -1,0 +1,147 @@
+"""Finds and advances the sequences that a replay leaves behind the values that the primary has handed out.
+
+nextval logs a value that is 32 ahead, and counts in ``log_cnt`` how many it may still hand out without logging
+(sequence.c). Its WAL record has a ``log_cnt`` of 0. But CREATE DATABASE ... TEMPLATE and ALTER TABLE ... SET LOGGED log
+a copy of a sequence with its present value and count. The primary then uses up that count without a record.
+
+So a sequence may be behind if the replay has written its page, and that page has a count. The repair skips these
+values, as a crash does with every sequence in use. A page that the primary itself has written is exact.
+"""
+
+# ruff: noqa: S608 - the inserted text is SQL of this module, or an LSN
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.server.process import Server
+from threefold.postgres.server.single_user import SingleUser
+from threefold.postgres.server.unlogged_sequences import SEQUENCE_MAGIC, ZEROS, first_page
+from threefold.postgres.text_indexes import PREPARE
+from threefold.postgres.wal.layout import PAGE_BYTES
+
+MANUAL_REPAIR: Final = 'see "Sequences of a copied database" in docs/reference/postgresql.md'
+USED_LABEL: Final = "backup_label.old"  # PostgreSQL renames backup_label when the replay begins
+
+_DATABASE_FOLDERS: Final = ("base/[0-9]*", "pg_tblspc/*/PG_*/[0-9]*")
+_FIRST_USER_OID: Final = 16384
+_PAGE_HEADER: Final = struct.Struct("<II16xI")  # the LSN's halves, and the first item (storage/bufpage.h)
+_LOG_COUNT: Final = struct.Struct("<32xq")  # follows the row's header and last_value
+_START_ON_PRIMARY: Final = "^START WAL LOCATION: ([0-9A-F/]+) .*BACKUP FROM: primary"
+_NAMES: Final = "SELECT oid::int8, datname FROM pg_catalog.pg_database WHERE datconnlimit <> -2"
+
+# `replay_start` in SQL, for a script that runs without Threefold.
+REPLAY_START_SQL: Final = f"coalesce(substring(pg_read_file('{USED_LABEL}') FROM '{_START_ON_PRIMARY}'), '0/0')"
+
+
+@dataclass(frozen=True, slots=True)
+class SinglePage:
+    """A relation's file that has one page, as that of a sequence does. ``database`` is an OID."""
+
+    database: int
+    file_number: int
+    content: bytes
+
+    @property
+    def is_unwritten(self) -> bool:
+        """Return whether the content is still only in the buffers of the running server."""
+        return self.content == ZEROS
+
+    def may_be_behind(self, since: int, until: float) -> bool:
+        """Return whether this is a copied sequence that the replay of the WAL between these positions has written."""
+        if len(self.content) != PAGE_BYTES or not self.content.endswith(SEQUENCE_MAGIC):
+            return False
+        high, low, item = _PAGE_HEADER.unpack_from(self.content)
+        row = self.content[item & 0x7FFF :].ljust(_LOG_COUNT.size, b"\0")
+        (count,) = _LOG_COUNT.unpack_from(row)
+        return bool(count > 0 and since < (high << 32 | low) <= until)
+
+
+def replay_start(label: Path) -> Lsn:
+    """Read from a base backup's label the position after which a replay, not the primary, has written the pages.
+
+    It is 0 for the backup of a standby, all of whose pages may come from a replay. Raises OSError.
+    """
+    with suppress(FileNotFoundError):
+        if found := re.match(_START_ON_PRIMARY, label.read_text(errors="replace"), re.DOTALL):
+            return Lsn.parse(found[1])
+    return Lsn(0)
+
+
+def single_pages(data_dir: Path) -> Iterator[SinglePage]:
+    """Yield the files of a data folder that may be sequences. Raises OSError."""
+    for folder in (each for pattern in _DATABASE_FOLDERS for each in data_dir.glob(pattern) if each.name.isdigit()):
+        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(folder) as files:
+            for file in filter(_may_be_sequence, files):
+                yield SinglePage(int(folder.name), int(file.name), first_page(Path(file.path)))
+
+
+def _may_be_sequence(file: os.DirEntry[str]) -> bool:
+    try:
+        return file.name.isdigit() and int(file.name) >= _FIRST_USER_OID and file.stat().st_size == PAGE_BYTES
+    except FileNotFoundError:  # a running server has dropped it
+        return False
+
+
+def affected_databases(data_dir: Path, since: int, until: float) -> set[int]:
+    """Return the OIDs of the databases that need `advance` after the replay between these positions.
+
+    A checkpoint must have followed the replay. Raises OSError.
+    """
+    return {page.database for page in single_pages(data_dir) if page.may_be_behind(since, until)}
+
+
+def advance_statement(since: str) -> str:
+    """Return the SQL that advances the copied sequences of a database. ``since`` is `replay_start` as an expression.
+
+    setval clears the count, so a second run changes nothing. The count never reaches past the sequence's limit. A
+    sequence that a prepared transaction has locked against nextval is left out, because nothing could end that wait.
+    """
+    return rf"""DO $$ DECLARE item record; page_lsn pg_lsn; BEGIN
+FOR item IN SELECT seqrelid::regclass AS name, seqincrement FROM pg_sequence JOIN pg_class ON oid = seqrelid
+  WHERE relpersistence = 'p' AND seqrelid NOT IN (
+    SELECT relation FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database()
+       AND locktype = 'relation' AND mode IN ('ShareRowExclusiveLock', 'AccessExclusiveLock'))
+LOOP
+  page_lsn := regexp_replace(encode(pg_read_binary_file(pg_relation_filepath(item.name), 0, 8), 'hex'),
+                             '(..)(..)(..)(..)(..)(..)(..)(..)', $lsn$\4\3\2\1/\8\7\6\5$lsn$);
+  CONTINUE WHEN page_lsn <= ({since})::pg_lsn;
+  EXECUTE format('SELECT setval($1, (last_value + log_cnt::numeric * $2)::int8) FROM %s WHERE log_cnt > 0', item.name)
+    USING item.name, item.seqincrement;
+  COMMIT;
+END LOOP; END $$"""
+
+
+async def advance(server: Server, databases: set[int], since: Lsn) -> list[str]:
+    """Advance the copied sequences of these databases on a promoted and stopped server.
+
+    Returns a sentence for each failure. All rows are there, so a failure must not keep the server closed.
+    """
+    single = SingleUser(server.binaries, server.data_dir, server.account, server.settings, server.before_exec)
+    names = await _database_names(single) if databases else {}
+    if names is None:
+        return [f"the sequences of a copied database may be behind its rows; {MANUAL_REPAIR}"]
+    failures = []
+    for name in sorted(names[oid] for oid in databases & names.keys()):
+        try:
+            await single.run(name, [*PREPARE, advance_statement(f"'{since}'")])
+        except Unavailable as error:
+            failures.append(f"sequences of database {name} may be behind its rows ({error.message}); {MANUAL_REPAIR}")
+    return failures
+
+
+async def _database_names(single: SingleUser) -> dict[int, str] | None:
+    """Return the names of the databases by their OID, or None if none of the standard databases can be opened."""
+    for name in ("template1", "postgres", "template0"):
+        with suppress(Unavailable):
+            return {row["oid"]: row["datname"] for row in await single.run(name, query=_NAMES)}
+    return None
