@@ -82,7 +82,7 @@ def test_hanging_tests_fail_with_the_place_where_they_wait(tmp_path: Path) -> No
         check=False,
     )
     for name in ("test_task", "test_thread", "test_cleanup_hangs_too", "test_errors_are_ignored"):
-        assert f"FAILED test_hanging.py::{name}" in done.stdout
+        assert f"FAILED test_hanging.py::{name}" in done.stdout, done.stderr
     assert "ERROR test_hanging.py::test_teardown" in done.stdout
     assert "PASSED test_hanging.py::test_after" in done.stdout
     assert "not finished within 1 s" in done.stdout

@@ -108,6 +108,8 @@ def _waiting_tasks() -> Iterator[str]:
         step = task.get_coro()
         while frame := getattr(step, "cr_frame", None) or getattr(step, "ag_frame", None):
             yield f"  {frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_qualname}"
+            if getattr(step, "cr_running", False):  # Python 3.11's cr_await can read past the end of running code
+                break
             step = getattr(step, "cr_await", None) or getattr(step, "ag_await", None)
             if type(step).__name__.startswith("async_generator_a"):  # `asend` and `athrow` hide their generator
                 step = next(filter(inspect.isasyncgen, gc.get_referents(step)), None)
