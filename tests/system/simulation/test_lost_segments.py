@@ -25,7 +25,7 @@ NUMBERS = range(25, 30)  # each has four entries, and one entry follows the last
 LOSSES = pytest.mark.parametrize("answer", [ABSENT, b"noise", Unreadable("500")], ids=["absent", "noise", "reported"])
 
 
-def _run(procedure, lost, answer, untrimmed=()):
+def _run(procedure, lost, answer, untrimmed=(), late=()):
     """Runs a procedure on a trimmed log, with this answer for the lost segments. Returns None if it does not end."""
     world = world_with(SCOPE, [LOG[0], LOG[-1]], {})
     for place, number in enumerate(NUMBERS, 1):
@@ -38,6 +38,8 @@ def _run(procedure, lost, answer, untrimmed=()):
     lost_keys = {segment_key(1, number) for number in lost}
 
     def perform(request):
+        if isinstance(request, Read) and request.key == slot_key(1, LOG[-1].header.slot) and request.store in late:
+            return Unknown("timeout")
         if isinstance(request, Read) and request.key in lost_keys:
             return answer
         return world.stores[request.store].perform(request, 0.0, stale=False)
@@ -85,3 +87,9 @@ def test_one_store_cannot_make_up_a_gap(body):
 
 def test_a_time_out_is_no_loss():
     assert _run(read_log(READER), NUMBERS[-1:], Unknown("timeout")) is None
+
+
+def test_a_later_entry_that_no_store_delivers_in_time_is_waited_for():
+    assert _run(read_log(READER, checks_end=True), NUMBERS, ABSENT, late=STORES) is None
+    with pytest.raises(Damaged, match="lost a part of the log"):
+        _run(read_log(READER, checks_end=True), NUMBERS, ABSENT, late=STORES[:2])

@@ -37,7 +37,7 @@ from threefold.storage.quorum.slot_view import (
     read_positions,
     read_slots,
 )
-from threefold.storage.stores.store import Page
+from threefold.storage.stores.store import Page, Unknown
 
 _SLOT_ZEROS_AT_ONCE = 8
 _PROOF_S = 5.0  # a store that lists an entry beyond the end, and does not deliver it, must not stop a recovery
@@ -98,9 +98,23 @@ def _has_gap(scope: Scope, head: LogObject, found: LogState) -> Procedure[bool]:
     (following,) = yield from read_slots(scope, epoch, [last + 1])
     if following.entry is not None:
         return False
-    answers: Answers = yield FanOut(tuple(reads), lambda _: True, _PROOF_S)
-    entries = filter(None, (decode_answer(scope.codec, each) for each in answers.values()))
-    return any(each.header.epoch == epoch and each.header.slot > last + window_of(head) for each in entries)
+    return (yield from _has_entry_after(scope, tuple(reads), epoch, last + window_of(head)))
+
+
+def _has_entry_after(scope: Scope, reads: tuple[Read, ...], epoch: int, slot: int) -> Procedure[bool]:
+    """Decide whether one of these reads gives an authentic entry after ``slot``. Only one of them may go unanswered."""
+
+    def enough(answers: Answers) -> bool:
+        return sum(not isinstance(each, Unknown) for each in answers.values()) >= len(reads) - 1
+
+    while True:
+        answers: Answers = yield FanOut(reads, enough, _PROOF_S)
+        entries = filter(None, (decode_answer(scope.codec, each) for each in answers.values()))
+        if any(each.header.epoch == epoch and each.header.slot > slot for each in entries):
+            return True
+        if enough(answers):
+            return False
+        yield Pause(RETRY_PAUSE_S)
 
 
 def read_part(scope: Scope, number: int) -> Procedure[LogState | None]:
