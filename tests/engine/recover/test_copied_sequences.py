@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import struct
+from itertools import product
+from types import SimpleNamespace
+
 import pytest
 
 from tests.support.postgres.cluster import Cluster, cluster
@@ -9,8 +13,9 @@ from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import new_tablespace, read_file_log, recover_server, snapshot, three_stores
 from tests.support.sites.warm_standby import cluster_of, flushed_lsn, running_standby, wait_for_replay
 from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.wal.restored_wal import RestoredWal
 from threefold.engine.standby import sequences
-from threefold.postgres.server.copied_sequences import replay_start
+from threefold.postgres.server.copied_sequences import ROW_WITH_COUNT, replay_start
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres15]
 _TABLE = """TABLE "Ada's 100%" (
@@ -86,4 +91,15 @@ async def test_a_promotion_advances_only_the_copied_sequences(major: int, restar
 def test_all_pages_of_a_backup_from_a_standby_count_as_replayed(tmp_path, server: str, start: str) -> None:
     label = tmp_path / "backup_label"
     label.write_text(f"START WAL LOCATION: 1/A000028 (file 00000001000000010000000A)\nBACKUP FROM: {server}\n")
-    assert str(replay_start(label)) == start
+    assert str(replay_start(tmp_path)) == start
+
+
+def test_a_copied_sequence_is_found_across_the_pages_and_segments_of_the_wal(tmp_path) -> None:
+    size = 2**20
+    plan = SimpleNamespace(start=0, snapshot=SimpleNamespace(start=0, segment_size=size))
+    for count, split, (page, header) in product((0, 32), (5, 33), ((8192, 24), (size, 40))):
+        row = struct.pack("<I12xHHHBxqq?", 2, 1, 3, 0x0B00, 24, 7, count, True)
+        wal = (bytes(page - split) + row[:split] + b"h" * header + row[split:]).ljust(2 * size, b"\0")
+        for number in (0, 1):
+            (tmp_path / f"{1:08X}{number:016X}").write_bytes(wal[number * size :][:size])
+        assert RestoredWal(tmp_path, plan, 2 * size).contains(ROW_WITH_COUNT) == bool(count)

@@ -130,7 +130,7 @@ async def _recover(
             await _leave_to_user(work, destination, files, binaries, owner)
             if replay.creates_database:
                 progress_log.note(
-                    "the log creates a database. If that is a copy of another one, its sequences will be behind its "
+                    "the log creates a database. If that is a copy of another one, its sequences may be behind its "
                     f"rows: recover with --start, or {MANUAL_REPAIR}"
                 )
     except BaseException:

@@ -40,7 +40,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control
-from threefold.postgres.server.copied_sequences import replay_start
 from threefold.postgres.server.folders import set_writable
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.declarations import list_declarations
@@ -165,7 +164,6 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         record |= {"notes": notes.texts, "recorded": server is not None, "settings": server.document if server else ""}
         record["machine"] = first_needs(manifest.server, server)
         record["snapshot_timeline"] = snapshot.timeline
-        record["replay_start"] = str(replay_start(into / "backup_label"))
         destination.mark({**record, "finished": True, "adapted": False, "finished_at": deps.clock.now().isoformat()})
     return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
 

@@ -6,7 +6,6 @@ unlogged_sequences.py and copied_sequences.py in postgres/server explain the two
 from __future__ import annotations
 
 import asyncio
-import math
 from collections import defaultdict
 from pathlib import Path
 from typing import Final
@@ -41,11 +40,9 @@ async def need_repair(runner: StandbyRunner) -> bool:
 
 async def repair(server: Server) -> list[str]:
     """Repair the sequences of a promoted standby that is stopped, and return a sentence for each failure."""
-    since = _replay_start(server.data_dir)
     with disk_errors(server.data_dir):
         await asyncio.to_thread(unlogged_sequences.repair, server.data_dir)
-        affected = await asyncio.to_thread(copied_sequences.affected_databases, server.data_dir, since, math.inf)
-    return await copied_sequences.advance(server, affected, since)
+        return await copied_sequences.advance(server, _replay_start(server.data_dir))
 
 
 def _unwritten_files(data_dir: Path) -> dict[int, set[int]] | None:
@@ -54,7 +51,7 @@ def _unwritten_files(data_dir: Path) -> dict[int, set[int]] | None:
         return None
     since, unwritten = _replay_start(data_dir), defaultdict[int, set[int]](set)
     for page in copied_sequences.single_pages(data_dir):
-        if page.may_be_behind(since, math.inf):
+        if page.may_be_behind(since):
             return None
         if page.is_unwritten:
             unwritten[page.database].add(page.file_number)
@@ -62,5 +59,6 @@ def _unwritten_files(data_dir: Path) -> dict[int, set[int]] | None:
 
 
 def _replay_start(data_dir: Path) -> Lsn:
-    """Read where the standby began to replay. Earlier releases did not record that, so all pages are suspect there."""
-    return Lsn.parse((read_marker(data_dir) or {}).get("replay_start", "0/0"))
+    """Read where the standby began to replay. The marker has that for a former primary that was not rebuilt."""
+    demoted_at = (read_marker(data_dir) or {}).get("replay_start")
+    return Lsn.parse(demoted_at) if demoted_at else copied_sequences.replay_start(data_dir)

@@ -1,8 +1,9 @@
 """Finds and advances the sequences that a replay leaves behind the values that the primary has handed out.
 
 nextval logs a value that is 32 ahead, and counts in ``log_cnt`` how many it may still hand out without logging
-(sequence.c). Its WAL record has a ``log_cnt`` of 0. But CREATE DATABASE ... TEMPLATE and ALTER TABLE ... SET LOGGED log
-a copy of a sequence with its present value and count. The primary then uses up that count without a record.
+(sequence.c). Its WAL record has a ``log_cnt`` of 0. But CREATE DATABASE ... TEMPLATE, SET LOGGED and some forms of
+ALTER SEQUENCE log a copy of a sequence with its present value and count. The primary then uses up that count without a
+record.
 
 So a sequence may be behind if the replay has written its page, and that page has a count. The repair skips these
 values, as a crash does with every sequence in use. A page that the primary itself has written is exact.
@@ -12,6 +13,7 @@ values, as a crash does with every sequence in use. A page that the primary itse
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import struct
@@ -30,17 +32,25 @@ from threefold.postgres.text_indexes import PREPARE
 from threefold.postgres.wal.layout import PAGE_BYTES
 
 MANUAL_REPAIR: Final = 'see "Sequences of a copied database" in docs/reference/postgresql.md'
-USED_LABEL: Final = "backup_label.old"  # PostgreSQL renames backup_label when the replay begins
+# A sequence's row whose count is not 0, in a page or a WAL record (fill_seq_fork_with_data in sequence.c). The header
+# has the frozen xmin, the address (0,1), three columns, flags and its length. last_value and log_cnt follow.
+ROW_WITH_COUNT: Final = re.compile(b"\x02" + bytes(15) + rb"\x01\0\x03\0..\x18..{8}(?!\0{8}).{8}", re.DOTALL)
 
 _DATABASE_FOLDERS: Final = ("base/[0-9]*", "pg_tblspc/*/PG_*/[0-9]*")
 _FIRST_USER_OID: Final = 16384
-_PAGE_HEADER: Final = struct.Struct("<II16xI")  # the LSN's halves, and the first item (storage/bufpage.h)
-_LOG_COUNT: Final = struct.Struct("<32xq")  # follows the row's header and last_value
+_PAGE_LSN: Final = struct.Struct("<II")
+_LABELS: Final = ("backup_label", "backup_label.old")  # PostgreSQL renames the file when the replay begins
 _START_ON_PRIMARY: Final = "^START WAL LOCATION: ([0-9A-F/]+) .*BACKUP FROM: primary"
 _NAMES: Final = "SELECT oid::int8, datname FROM pg_catalog.pg_database WHERE datconnlimit <> -2"
+# Nothing could end a wait for a sequence that a prepared transaction has locked against setval.
+_LOCKED: Final = """SELECT seqrelid FROM pg_locks JOIN pg_sequence ON seqrelid = relation
+  JOIN pg_database d ON d.oid = database AND datname = current_database()
+ WHERE mode IN ('ShareRowExclusiveLock', 'AccessExclusiveLock')"""
 
 # `replay_start` in SQL, for a script that runs without Threefold.
-REPLAY_START_SQL: Final = f"coalesce(substring(pg_read_file('{USED_LABEL}') FROM '{_START_ON_PRIMARY}'), '0/0')"
+REPLAY_START_SQL: Final = (
+    f"coalesce(substring(pg_read_file('{_LABELS[1]}', 0, 8192, true) FROM '{_START_ON_PRIMARY}'), '0/0')"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,24 +66,23 @@ class SinglePage:
         """Return whether the content is still only in the buffers of the running server."""
         return self.content == ZEROS
 
-    def may_be_behind(self, since: int, until: float) -> bool:
-        """Return whether this is a copied sequence that the replay of the WAL between these positions has written."""
-        if len(self.content) != PAGE_BYTES or not self.content.endswith(SEQUENCE_MAGIC):
+    def may_be_behind(self, since: int) -> bool:
+        """Return whether this is a copied sequence that a replay from the position ``since`` has written."""
+        if not (self.content.endswith(SEQUENCE_MAGIC) and ROW_WITH_COUNT.search(self.content)):
             return False
-        high, low, item = _PAGE_HEADER.unpack_from(self.content)
-        row = self.content[item & 0x7FFF :].ljust(_LOG_COUNT.size, b"\0")
-        (count,) = _LOG_COUNT.unpack_from(row)
-        return bool(count > 0 and since < (high << 32 | low) <= until)
+        high, low = _PAGE_LSN.unpack_from(self.content)
+        return bool((high << 32 | low) > since)
 
 
-def replay_start(label: Path) -> Lsn:
-    """Read from a base backup's label the position after which a replay, not the primary, has written the pages.
+def replay_start(data_dir: Path) -> Lsn:
+    """Read from a restored base backup the position after which a replay, not the primary, has written the pages.
 
-    It is 0 for the backup of a standby, all of whose pages may come from a replay. Raises OSError.
+    It is 0 if that is unknown, as in the backup of a standby, whose pages may all come from a replay. Raises OSError.
     """
-    with suppress(FileNotFoundError):
-        if found := re.match(_START_ON_PRIMARY, label.read_text(errors="replace"), re.DOTALL):
-            return Lsn.parse(found[1])
+    for name in _LABELS:
+        with suppress(FileNotFoundError):
+            found = re.match(_START_ON_PRIMARY, (data_dir / name).read_text(errors="replace"), re.DOTALL)
+            return Lsn.parse(found[1]) if found else Lsn(0)
     return Lsn(0)
 
 
@@ -92,25 +101,19 @@ def _may_be_sequence(file: os.DirEntry[str]) -> bool:
         return False
 
 
-def affected_databases(data_dir: Path, since: int, until: float) -> set[int]:
-    """Return the OIDs of the databases that need `advance` after the replay between these positions.
-
-    A checkpoint must have followed the replay. Raises OSError.
-    """
-    return {page.database for page in single_pages(data_dir) if page.may_be_behind(since, until)}
+def _affected_databases(data_dir: Path, since: int) -> set[int]:
+    """Return the OIDs of the databases that have a sequence to advance."""
+    return {page.database for page in single_pages(data_dir) if page.may_be_behind(since)}
 
 
 def advance_statement(since: str) -> str:
     """Return the SQL that advances the copied sequences of a database. ``since`` is `replay_start` as an expression.
 
-    setval clears the count, so a second run changes nothing. The count never reaches past the sequence's limit. A
-    sequence that a prepared transaction has locked against nextval is left out, because nothing could end that wait.
+    setval clears the count, so a second run changes nothing. The count never reaches past the sequence's limit.
     """
     return rf"""DO $$ DECLARE item record; page_lsn pg_lsn; BEGIN
 FOR item IN SELECT seqrelid::regclass AS name, seqincrement FROM pg_sequence JOIN pg_class ON oid = seqrelid
-  WHERE relpersistence = 'p' AND seqrelid NOT IN (
-    SELECT relation FROM pg_locks JOIN pg_database d ON d.oid = database WHERE datname = current_database()
-       AND locktype = 'relation' AND mode IN ('ShareRowExclusiveLock', 'AccessExclusiveLock'))
+  WHERE relpersistence = 'p' AND seqrelid NOT IN ({_LOCKED})
 LOOP
   page_lsn := regexp_replace(encode(pg_read_binary_file(pg_relation_filepath(item.name), 0, 8), 'hex'),
                              '(..)(..)(..)(..)(..)(..)(..)(..)', $lsn$\4\3\2\1/\8\7\6\5$lsn$);
@@ -121,11 +124,13 @@ LOOP
 END LOOP; END $$"""
 
 
-async def advance(server: Server, databases: set[int], since: Lsn) -> list[str]:
-    """Advance the copied sequences of these databases on a promoted and stopped server.
+async def advance(server: Server, since: Lsn) -> list[str]:
+    """Advance the copied sequences of a promoted and stopped server.
 
     Returns a sentence for each failure. All rows are there, so a failure must not keep the server closed.
+    Raises OSError.
     """
+    databases = await asyncio.to_thread(_affected_databases, server.data_dir, since)
     single = SingleUser(server.binaries, server.data_dir, server.account, server.settings, server.before_exec)
     names = await _database_names(single) if databases else {}
     if names is None:
@@ -133,9 +138,12 @@ async def advance(server: Server, databases: set[int], since: Lsn) -> list[str]:
     failures = []
     for name in sorted(names[oid] for oid in databases & names.keys()):
         try:
-            await single.run(name, [*PREPARE, advance_statement(f"'{since}'")])
+            locked = await single.run(name, [*PREPARE, advance_statement(f"'{since}'")], _LOCKED)
+            cause = "a prepared transaction has locked one" if locked else ""
         except Unavailable as error:
-            failures.append(f"sequences of database {name} may be behind its rows ({error.message}); {MANUAL_REPAIR}")
+            cause = error.message
+        if cause:
+            failures.append(f"sequences of database {name} may be behind its rows ({cause}); {MANUAL_REPAIR}")
     return failures
 
 

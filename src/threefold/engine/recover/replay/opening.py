@@ -32,6 +32,7 @@ from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.engine.recover.wal.feed import WalFeed
+from threefold.engine.recover.wal.restored_wal import RestoredWal
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
 from threefold.kernel.progress import Progress
@@ -92,44 +93,46 @@ class Opening:
     async def _open(self, record: ServerRecord | None) -> Promoted:
         """Write the settings, replay the log, do the work that must precede the first client, and start the server.
 
-        That work is the rebuild of indexes, the caller's last check and the repair of sequences. The folder stays
+        That work is the rebuild of indexes, the repair of sequences and the caller's last check. The folder stays
         reserved for as long as a client could get a wrong or incomplete database from it.
         """
         server, destination, last_check = self.server, self.replay.destination, self.connections.last_check
         is_long = self.rest is not None or self.replay.stop.end - self.plan.snapshot.start >= LONG_LOG_BYTES
-        reserves = bool(self.selected or self.indexes or is_long)
+        reserves = bool(self.selected or self.indexes or is_long) or await asyncio.to_thread(self._may_copy_sequences)
         await asyncio.to_thread(destination.hand_over, server.account)
         await self.files.write_for(server, record)
         with reserved(server) if reserves else nullcontext():
             promoted = await self._replay(private=reserves or last_check is not None, is_long=is_long)
             if self.indexes:
                 await self.indexes.run(server)
+            if reserves:
+                await self._advance_sequences()
             if last_check:
                 await check_while_stopped(destination, last_check)
-            repaired = await self._advance_sequences(promoted)
             if reserves:  # the recovery's own commits must not count as a use of the folder (machine/first_checks.py)
                 control = await read_control(server.binaries, server.data_dir)
                 destination.amend_marker(replay_end=str(control.checkpoint))
-        if (reserves or last_check or repaired) and not self.connections.isolated:
+        if (reserves or last_check) and not self.connections.isolated:
             await server.start()
         await self.connections.separate(server)  # an isolated copy is started there
         return promoted
 
-    async def _advance_sequences(self, promoted: Promoted) -> bool:
-        """Advance the sequences that the replay has left behind. Return True if there were any; the server is stopped.
+    def _may_copy_sequences(self) -> bool:
+        """Decide before the replay of a short log whether it may leave a sequence behind its rows."""
+        data_dir = self.server.data_dir
+        with disk_errors(data_dir):
+            if self.replay.creates_database or not copied_sequences.replay_start(data_dir):
+                return True
+            wal = RestoredWal(data_dir / "pg_wal", self.plan, self.replay.stop.end)
+            return wal.contains(copied_sequences.ROW_WITH_COUNT)
 
-        A log that copies a database is replayed privately, so the server usually has stopped already.
-        """
-        server = self.server
-        with disk_errors(server.data_dir):
-            since = copied_sequences.replay_start(server.data_dir / copied_sequences.USED_LABEL)
-            affected = await asyncio.to_thread(copied_sequences.affected_databases, server.data_dir, since, promoted.at)
-        if not affected:
-            return False
-        await server.stop("fast", timeout=math.inf)
-        for failure in await copied_sequences.advance(server, affected, since):
+    async def _advance_sequences(self) -> None:
+        """Advance the sequences that the replay has left behind their rows. The server must have stopped."""
+        with disk_errors(self.server.data_dir):
+            since = copied_sequences.replay_start(self.server.data_dir)
+            failures = await copied_sequences.advance(self.server, since)
+        for failure in failures:
             self.progress.note(failure)
-        return True
 
     async def _replay(self, *, private: bool, is_long: bool) -> Promoted:
         """Run PostgreSQL until it is promoted, check that it reached the target, and put its final settings in place.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -109,7 +110,7 @@ class RestoredWal:
         """
         for begin in range(found.record.start // PAGE_BYTES * PAGE_BYTES, self._end, PAGE_BYTES):
             data = self._read(begin, begin + 4 * PAGE_BYTES)
-            header = _PAGE_HEADER if (begin + PAGE_BYTES) % self._size else _PAGE_HEADER + 16
+            header = self._header_bytes(begin + PAGE_BYTES)
             if page not in data[:PAGE_BYTES] + data[PAGE_BYTES + header : 2 * PAGE_BYTES]:
                 continue
             for record in records_on_page(data, begin, start=begin, segment_size=self._size):
@@ -117,6 +118,20 @@ class RestoredWal:
                 if record.start > found.record.start and page in blocks and blocks[1] & _BLOCK_HAS_IMAGE:
                     return True
         return False
+
+    def contains(self, pattern: re.Pattern[bytes]) -> bool:
+        """Decide whether the bytes of the records match a pattern that is shorter than a page, also across pages."""
+        for begin in range(self._start // PAGE_BYTES * PAGE_BYTES, self._end, _TAIL_BYTES):
+            data = self._read(begin, begin + _TAIL_BYTES + PAGE_BYTES)
+            offsets = range(0, len(data), PAGE_BYTES)
+            pages = (data[at + self._header_bytes(begin + at) : at + PAGE_BYTES] for at in offsets)
+            if pattern.search(b"".join(pages)):
+                return True
+        return False
+
+    def _header_bytes(self, page: int) -> int:
+        """Return the length of the header of the WAL page at this position."""
+        return _PAGE_HEADER if page % self._size else _PAGE_HEADER + 16
 
     def replace(self, found: WholeRecord, raw: bytes) -> None:
         """Overwrite the record ``found`` in its segment files with ``raw``, a record of the same length, durably."""
