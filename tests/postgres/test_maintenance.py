@@ -14,6 +14,7 @@ from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.engine.files.row_queries import on_primary
 from threefold.engine.guard.primary import Session
 from threefold.engine.health.active_site import GUARD_SESSION, PrimaryAddress
+from threefold.engine.production.judgement import read_postmaster
 from threefold.engine.protect.primary_watch import PrimaryLink
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import SystemClock
@@ -106,6 +107,23 @@ async def test_the_guard_sees_a_waiting_commit_that_has_locked_its_database() ->
         assert len((await guard.read()).waiting) == 1
         await server.set(synchronous_standby_names="")
         await creation
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("statement", ["REINDEX TABLE pg_class", "VACUUM FULL pg_rewrite"])
+async def test_a_waiting_commit_that_has_locked_a_catalog_keeps_nobody_from_confirming_it(statement: str) -> None:
+    async with _shop() as (server, dsn):
+        await server.set(synchronous_standby_names="threefold")
+        work = asyncio.create_task(server.sql(statement))
+        waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+        await until(lambda: server.sql(waiting, dbname="shop"), "waiting commit")
+        async with aclosing(await Session.open(dsn, "slot", "guard")) as guard:
+            assert len((await guard.read()).waiting) == 1
+            assert await read_postmaster(dsn)
+            stand_in = await guard.stand_in("threefold")
+            await until(lambda: stand_in.confirm() or work.done(), "end of the statement")
+            await stand_in.close()
+        await work
 
 
 async def test_logins_do_not_pile_up_while_the_only_database_is_copied() -> None:

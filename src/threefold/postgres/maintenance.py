@@ -4,8 +4,8 @@ PostgreSQL copies, renames or drops a database only if no other session is in it
 seconds for the sessions to leave, and then fails (CountOtherDBBackends in procarray.c). The owner may not end the
 sessions of another role. So there are three rules:
 
-1. A session uses the maintenance database ``postgres``. If that refuses the login, it uses ``template1``, and only then
-   the database of the connection string. Any that `remember_spares` has named come last.
+1. A session uses the maintenance database ``postgres``. If that refuses the login or is locked, it uses ``template1``,
+   and only then the database of the connection string. Any that `remember_spares` has named come last.
 2. Outside ``postgres``, a session ends after its question (`may_stay`).
 3. A session that stays includes `IN_THE_WAY` in its regular query, and leaves when that is true (`gives_way`).
 """
@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.deadline import deadline
 
 DATABASE: Final = "postgres"
 TEMPLATE: Final = "template1"
@@ -42,9 +44,18 @@ ARRAY(SELECT datname::text FROM pg_catalog.pg_database
          AND datname ~ '^[ -~]+$'  -- the encoding of other names is unknown
        ORDER BY oid LIMIT 3)
 """
+# What PostgreSQL reads to plan our queries. A login alone needs only some of these.
+_CATALOGS: Final = """
+aggregate am amop amproc attribute cast class collation constraint index inherits language namespace opclass operator
+opfamily proc range rewrite statistic_ext stats type
+"""
+_OPEN_CATALOGS: Final = " UNION ALL ".join(f"(SELECT FROM pg_catalog.pg_{name} LIMIT 0)" for name in _CATALOGS.split())
 
 _AVOID_S: Final = 300.0  # each refused login is a line in the server's log
 _LOCKED_AFTER_S: Final = 3.0
+_SECOND_LOGIN_AFTER_S: Final = 1.0  # with the lead below, this fits into the callers' shortest limit of 2 s
+_LEAD_S: Final = 0.5  # a server that resumes its work answers both logins, in any order
+_CATALOGS_S: Final = 15.0
 _MAX_LOCKED_S: Final = 86400
 # In every language, two spaces follow the severity of a server's message. A password file can depend on the database.
 _REFUSAL: Final = re.compile(r"\w ?: {2}|fe_sendauth")
@@ -155,7 +166,7 @@ async def _log_in(conninfo: str, database: str, open_session: _Opener) -> _Conne
     """Log in to one database. Raises DatabaseLocked if that takes long, and the database is one that may be locked."""
     address = make_conninfo(conninfo, dbname=database or None)
     if database == DATABASE and not _is_avoided(conninfo, database):
-        return await open_session(address)
+        return await _log_in_unless_overtaken(address, conninfo, open_session)
     try:
         async with asyncio.timeout(_LOCKED_AFTER_S):
             connection = await _log_in_once(address, database, open_session)
@@ -163,6 +174,65 @@ async def _log_in(conninfo: str, database: str, open_session: _Opener) -> _Conne
         raise DatabaseLocked(f'database "{database}" is locked, for example because it is being copied') from None
     _avoided_until.pop(_place(conninfo, database), None)
     return connection
+
+
+async def _log_in_unless_overtaken(address: str, conninfo: str, open_session: _Opener) -> _Connection:
+    """Log in to ``postgres``. Raises DatabaseLocked if a later login to another database succeeds well before that.
+
+    REINDEX and VACUUM FULL lock the catalogs of a database until their commit is confirmed, which may need this very
+    session. A time limit could not tell that from a slow or lost server.
+    """
+    login = asyncio.create_task(_open_with_catalogs(address, open_session))
+    other = asyncio.create_task(_another_database_admits(conninfo, open_session))
+    try:
+        await asyncio.wait({login, other}, return_when=asyncio.FIRST_COMPLETED)
+        if login.done() or not other.result():
+            return await asyncio.shield(login)  # psycopg can take seconds to cancel a query
+    except asyncio.CancelledError:
+        _abandon(login)
+        raise
+    finally:
+        other.cancel()
+    _abandon(login)
+    _avoid(conninfo, DATABASE)
+    raise DatabaseLocked(f'database "{DATABASE}" is locked, for example by REINDEX or VACUUM FULL')
+
+
+async def _open_with_catalogs(address: str, open_session: _Opener) -> _Connection:
+    """Log in, and wait until no lock on a catalog would hold up a query."""
+    connection = await open_session(address)
+    try:
+        with suppress(psycopg.errors.InsufficientPrivilege), deadline(connection.pgconn.socket, _CATALOGS_S):
+            await connection.execute(_OPEN_CATALOGS.encode(), prepare=False)
+    except TimeoutError:
+        connection.pgconn.finish()
+        raise psycopg.errors.ConnectionTimeout("connection timeout expired") from None
+    except BaseException:
+        connection.pgconn.finish()
+        raise
+    return connection
+
+
+async def _another_database_admits(conninfo: str, open_session: _Opener) -> bool:
+    """Wait for as long as a login should take, and then try whether a database other than ``postgres`` admits one."""
+    await _clock.sleep(_SECOND_LOGIN_AFTER_S)
+    for database in (each for each in _in_order(conninfo) if each != DATABASE):
+        with suppress(psycopg.Error):
+            await (await open_session(make_conninfo(conninfo, dbname=database or None))).close()
+            await _clock.sleep(_LEAD_S)
+            return True
+    return False
+
+
+def _abandon(login: asyncio.Task[_Connection]) -> None:
+    """Cancel a login, and close its connection if it has succeeded all the same."""
+    login.cancel()
+    login.add_done_callback(_close)
+
+
+def _close(ended: asyncio.Task[_Connection]) -> None:
+    if not ended.cancelled() and ended.exception() is None:
+        ended.result().pgconn.finish()
 
 
 async def _log_in_once(address: str, database: str, open_session: _Opener) -> _Connection:
@@ -175,8 +245,7 @@ async def _log_in_once(address: str, database: str, open_session: _Opener) -> _C
 
     def discard(ended: asyncio.Task[_Connection]) -> None:
         _waiting_logins.pop(key, None)
-        if not ended.cancelled() and ended.exception() is None:
-            ended.result().pgconn.finish()
+        _close(ended)
 
     if key in _waiting_logins:
         await asyncio.wait({_waiting_logins[key]})
