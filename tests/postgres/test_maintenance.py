@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager, closing, suppress
 
+import psycopg
 import pytest
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
@@ -124,6 +125,18 @@ async def test_a_waiting_commit_that_has_locked_a_catalog_keeps_nobody_from_conf
             await until(lambda: stand_in.confirm() or work.done(), "end of the statement")
             await stand_in.close()
         await work
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("catalog", "lock_timeout"), [("pg_class", "0"), ("pg_proc", "0"), ("pg_proc", "200ms")])
+async def test_a_session_passes_two_databases_with_locked_catalogs(catalog: str, lock_timeout: str) -> None:
+    async with _shop() as (server, dsn):
+        await server.sql(f"ALTER ROLE threefold SET lock_timeout = '{lock_timeout}'")
+        with psycopg.connect(server.dsn()) as first, psycopg.connect(server.dsn(dbname="template1")) as second:
+            for each in (first, second):
+                each.execute(f"REINDEX TABLE {catalog}")
+            async with read_only_session(dsn, timeout_s=60) as session:
+                assert await session.rows("SELECT current_database() AS name") == [{"name": "shop"}]
 
 
 async def test_logins_do_not_pile_up_while_the_only_database_is_copied() -> None:

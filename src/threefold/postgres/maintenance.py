@@ -72,7 +72,7 @@ _waiting_logins: Final[dict[tuple[asyncio.AbstractEventLoop, _Place], asyncio.Ta
 
 
 class DatabaseLocked(psycopg.OperationalError):
-    """The server answers, but a login waits, as it does while its database is being copied."""
+    """The server answers, but a login waits, as it does while its database is being copied or reindexed."""
 
 
 async def connect(conninfo: str, **options: Any) -> _Connection:
@@ -182,7 +182,7 @@ async def _log_in_unless_overtaken(address: str, conninfo: str, open_session: _O
     REINDEX and VACUUM FULL lock the catalogs of a database until their commit is confirmed, which may need this very
     session. A time limit could not tell that from a slow or lost server.
     """
-    login = asyncio.create_task(_open_with_catalogs(address, open_session))
+    login = asyncio.create_task(_open_with_catalogs(address, open_session, _CATALOGS_S))
     other = asyncio.create_task(_another_database_admits(conninfo, open_session))
     try:
         await asyncio.wait({login, other}, return_when=asyncio.FIRST_COMPLETED)
@@ -198,12 +198,15 @@ async def _log_in_unless_overtaken(address: str, conninfo: str, open_session: _O
     raise DatabaseLocked(f'database "{DATABASE}" is locked, for example by REINDEX or VACUUM FULL')
 
 
-async def _open_with_catalogs(address: str, open_session: _Opener) -> _Connection:
-    """Log in, and wait until no lock on a catalog would hold up a query."""
+async def _open_with_catalogs(address: str, open_session: _Opener, limit_s: float) -> _Connection:
+    """Log in, and wait for up to ``limit_s`` until no lock on a catalog would hold up a query."""
     connection = await open_session(address)
     try:
-        with suppress(psycopg.errors.InsufficientPrivilege), deadline(connection.pgconn.socket, _CATALOGS_S):
+        with suppress(psycopg.errors.InsufficientPrivilege), deadline(connection.pgconn.socket, limit_s):
             await connection.execute(_OPEN_CATALOGS.encode(), prepare=False)
+    except (psycopg.errors.LockNotAvailable, psycopg.errors.QueryCanceled) as error:  # the server's own time limits
+        connection.pgconn.finish()
+        raise DatabaseLocked(f"a catalog is locked: {error}") from None
     except TimeoutError:
         connection.pgconn.finish()
         raise psycopg.errors.ConnectionTimeout("connection timeout expired") from None
@@ -218,7 +221,7 @@ async def _another_database_admits(conninfo: str, open_session: _Opener) -> bool
     await _clock.sleep(_SECOND_LOGIN_AFTER_S)
     for database in (each for each in _in_order(conninfo) if each != DATABASE):
         with suppress(psycopg.Error):
-            await (await open_session(make_conninfo(conninfo, dbname=database or None))).close()
+            await (await _log_in(conninfo, database, open_session)).close()
             await _clock.sleep(_LEAD_S)
             return True
     return False
@@ -249,7 +252,8 @@ async def _log_in_once(address: str, database: str, open_session: _Opener) -> _C
 
     if key in _waiting_logins:
         await asyncio.wait({_waiting_logins[key]})
-    login = asyncio.create_task(open_session(make_conninfo(address, connect_timeout=_MAX_LOCKED_S)))
+    patient = make_conninfo(address, connect_timeout=_MAX_LOCKED_S)
+    login = asyncio.create_task(_open_with_catalogs(patient, open_session, _MAX_LOCKED_S))
     try:
         await asyncio.wait({login})
     except asyncio.CancelledError:
