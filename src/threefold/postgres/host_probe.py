@@ -1,8 +1,7 @@
 """Asks one host for its role, cluster and timeline.
 
 A server whose sessions are used up still accepts replication connections, and commits wait for ours. So a host that
-refuses a session is asked over a replication connection. Queries use libpq directly: psycopg answers a cancellation
-with a cancel request, which waits for a server that hangs.
+refuses a session is asked over a replication connection.
 """
 
 from __future__ import annotations
@@ -17,6 +16,7 @@ from psycopg import pq
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.direct_query import result_of
 from threefold.postgres.dns import with_addresses
 from threefold.postgres.host_choice import Host, HostState, Role
 
@@ -99,30 +99,8 @@ class HostProbe:
 
 
 async def _row(pg: pq.abc.PGconn, query: str) -> list[str]:
-    """Run a query directly with libpq, and return its first row as text, with "" for NULL.
-
-    Cancelling this sends no cancel request to the server. Raises psycopg.OperationalError if the query fails.
-    """
-    pg.send_query(query.encode())
-    pg.flush()  # a short query fits into the socket of an idle connection
-    results = []
-    while True:
-        while pg.is_busy():
-            await _readable(pg.socket)
-            pg.consume_input()
-        if (result := pg.get_result()) is None:
-            break
-        results.append(result)
-    if not results or results[0].status != pq.ExecStatus.TUPLES_OK:
-        raise psycopg.OperationalError(results[0].get_error_message() if results else "")
-    return [(results[0].get_value(0, column) or b"").decode() for column in range(results[0].nfields)]
-
-
-async def _readable(descriptor: int) -> None:
-    """Wait until the socket ``descriptor`` has data to read."""
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(descriptor, ready.set)
-    try:
-        await ready.wait()
-    finally:
-        loop.remove_reader(descriptor)
+    """Return the first row of a query as text, with "" for NULL. Raises psycopg.OperationalError if it fails."""
+    result = await result_of(pg, query)
+    if result.status != pq.ExecStatus.TUPLES_OK:
+        raise psycopg.OperationalError(result.get_error_message())
+    return [(result.get_value(0, column) or b"").decode() for column in range(result.nfields)]

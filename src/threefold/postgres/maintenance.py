@@ -23,7 +23,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.deadline import deadline
+from threefold.postgres.direct_query import result_of
 
 DATABASE: Final = "postgres"
 TEMPLATE: Final = "template1"
@@ -55,7 +55,7 @@ _AVOID_S: Final = 300.0  # each refused login is a line in the server's log
 _LOCKED_AFTER_S: Final = 3.0
 _SECOND_LOGIN_AFTER_S: Final = 1.0  # with the lead below, this fits into the callers' shortest limit of 2 s
 _LEAD_S: Final = 0.5  # a server that resumes its work answers both logins, in any order
-_CATALOGS_S: Final = 15.0
+_TIME_LIMITS: Final = (b"55P03", b"57014")  # the SQLSTATEs of lock_timeout and statement_timeout
 _MAX_LOCKED_S: Final = 86400
 # In every language, two spaces follow the severity of a server's message. A password file can depend on the database.
 _REFUSAL: Final = re.compile(r"\w ?: {2}|fe_sendauth")
@@ -78,7 +78,8 @@ class DatabaseLocked(psycopg.OperationalError):
 async def connect(conninfo: str, **options: Any) -> _Connection:
     """Open a session in autocommit mode in the first database that admits it. ``options`` are psycopg's.
 
-    Raises psycopg.Error. If all databases refuse, that is the error of the one that ``conninfo`` names.
+    The caller has to limit the time. Raises psycopg.Error. If all databases refuse, that is the error of the one that
+    ``conninfo`` names.
     """
 
     async def open_session(address: str) -> _Connection:
@@ -182,12 +183,12 @@ async def _log_in_unless_overtaken(address: str, conninfo: str, open_session: _O
     REINDEX and VACUUM FULL lock the catalogs of a database until their commit is confirmed, which may need this very
     session. A time limit could not tell that from a slow or lost server.
     """
-    login = asyncio.create_task(_open_with_catalogs(address, open_session, _CATALOGS_S))
+    login = asyncio.create_task(_open_with_catalogs(address, open_session))
     other = asyncio.create_task(_another_database_admits(conninfo, open_session))
     try:
         await asyncio.wait({login, other}, return_when=asyncio.FIRST_COMPLETED)
         if login.done() or not other.result():
-            return await asyncio.shield(login)  # psycopg can take seconds to cancel a query
+            return await login
     except asyncio.CancelledError:
         _abandon(login)
         raise
@@ -198,21 +199,20 @@ async def _log_in_unless_overtaken(address: str, conninfo: str, open_session: _O
     raise DatabaseLocked(f'database "{DATABASE}" is locked, for example by REINDEX or VACUUM FULL')
 
 
-async def _open_with_catalogs(address: str, open_session: _Opener, limit_s: float) -> _Connection:
-    """Log in, and wait for up to ``limit_s`` until no lock on a catalog would hold up a query."""
+async def _open_with_catalogs(address: str, open_session: _Opener) -> _Connection:
+    """Log in, and wait until no lock on a catalog would hold up a query.
+
+    Raises DatabaseLocked if the server ends that wait. Other errors of the query, such as a missing right, are ignored.
+    """
     connection = await open_session(address)
     try:
-        with suppress(psycopg.errors.InsufficientPrivilege), deadline(connection.pgconn.socket, limit_s):
-            await connection.execute(_OPEN_CATALOGS.encode(), prepare=False)
-    except (psycopg.errors.LockNotAvailable, psycopg.errors.QueryCanceled) as error:  # the server's own time limits
-        connection.pgconn.finish()
-        raise DatabaseLocked(f"a catalog is locked: {error}") from None
-    except TimeoutError:
-        connection.pgconn.finish()
-        raise psycopg.errors.ConnectionTimeout("connection timeout expired") from None
+        result = await result_of(connection.pgconn, _OPEN_CATALOGS)
     except BaseException:
         connection.pgconn.finish()
         raise
+    if result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) in _TIME_LIMITS:
+        await connection.close()
+        raise DatabaseLocked(f"a catalog is locked: {result.get_error_message()}")
     return connection
 
 
@@ -253,7 +253,7 @@ async def _log_in_once(address: str, database: str, open_session: _Opener) -> _C
     if key in _waiting_logins:
         await asyncio.wait({_waiting_logins[key]})
     patient = make_conninfo(address, connect_timeout=_MAX_LOCKED_S)
-    login = asyncio.create_task(_open_with_catalogs(patient, open_session, _MAX_LOCKED_S))
+    login = asyncio.create_task(_open_with_catalogs(patient, open_session))
     try:
         await asyncio.wait({login})
     except asyncio.CancelledError:
