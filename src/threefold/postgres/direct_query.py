@@ -1,4 +1,4 @@
-"""Runs a short query with libpq alone, so that its caller can give up at once.
+"""Runs a short query with libpq alone, so that cancelling it never waits.
 
 psycopg answers a cancellation with a cancel request, which needs another connection and waits for a server that hangs.
 """
@@ -21,7 +21,7 @@ async def result_of(pg: pq.abc.PGconn, query: str) -> pq.abc.PGresult:
     results = []
     while True:
         while pg.is_busy():
-            await _readable(pg.socket)
+            await readable(pg.socket)
             pg.consume_input()
         if (result := pg.get_result()) is None:
             break
@@ -31,7 +31,7 @@ async def result_of(pg: pq.abc.PGconn, query: str) -> pq.abc.PGresult:
     return results[0]
 
 
-async def _readable(descriptor: int) -> None:
+async def readable(descriptor: int) -> None:
     """Wait until the socket ``descriptor`` has data to read."""
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(descriptor, ready.set)

@@ -181,7 +181,7 @@ async def _log_in_unless_overtaken(address: str, conninfo: str, open_session: _O
     """Log in to ``postgres``. Raises DatabaseLocked if a later login to another database succeeds well before that.
 
     REINDEX and VACUUM FULL lock the catalogs of a database until their commit is confirmed, which may need this very
-    session. A time limit could not tell that from a slow or lost server.
+    session. A time limit could not distinguish that from a slow or lost server.
     """
     login = asyncio.create_task(_open_with_catalogs(address, open_session))
     other = asyncio.create_task(_another_database_admits(conninfo, open_session))
@@ -252,8 +252,8 @@ async def _log_in_once(address: str, database: str, open_session: _Opener) -> _C
 
     if key in _waiting_logins:
         await asyncio.wait({_waiting_logins[key]})
-    patient = make_conninfo(address, connect_timeout=_MAX_LOCKED_S)
-    login = asyncio.create_task(_open_with_catalogs(patient, open_session))
+    without_timeout = make_conninfo(address, connect_timeout=_MAX_LOCKED_S)
+    login = asyncio.create_task(_open_with_catalogs(without_timeout, open_session))
     try:
         await asyncio.wait({login})
     except asyncio.CancelledError:

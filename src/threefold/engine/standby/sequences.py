@@ -39,7 +39,7 @@ async def need_repair(runner: StandbyRunner) -> bool:
 
 
 async def repair(server: Server) -> list[str]:
-    """Repair the sequences of a promoted standby that is stopped, and return a sentence for each failure."""
+    """Repair the sequences of a promoted standby that is stopped, and return a message for each failure."""
     with disk_errors(server.data_dir):
         await asyncio.to_thread(unlogged_sequences.repair, server.data_dir)
         return await copied_sequences.advance(server, _replay_start(server.data_dir))

@@ -77,7 +77,7 @@ class SinglePage:
 def replay_start(data_dir: Path) -> Lsn:
     """Read from a restored base backup the position after which a replay, not the primary, has written the pages.
 
-    It is 0 if that is unknown, as in the backup of a standby, whose pages may all come from a replay. Raises OSError.
+    It is 0 if that is unknown. In a standby's backup, for example, any page may come from a replay. Raises OSError.
     """
     for name in _LABELS:
         with suppress(FileNotFoundError):
@@ -127,7 +127,7 @@ END LOOP; END $$"""
 async def advance(server: Server, since: Lsn) -> list[str]:
     """Advance the copied sequences of a promoted and stopped server.
 
-    Returns a sentence for each failure. All rows are there, so a failure must not keep the server closed.
+    Returns a message for each failure. All rows are there, so a failure must not keep the server closed.
     Raises OSError.
     """
     databases = await asyncio.to_thread(_affected_databases, server.data_dir, since)

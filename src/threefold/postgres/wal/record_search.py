@@ -107,7 +107,7 @@ def pieces(record: Record, segment_size: int) -> Iterator[tuple[int, int]]:
     at, left = int(record.start), record.length
     while left:
         if at % PAGE_BYTES == 0:
-            at += _page_header(at, segment_size)
+            at += page_header_bytes(at, segment_size)
         count = min(left, PAGE_BYTES - at % PAGE_BYTES)
         yield at, count
         at, left = at + count, left - count
@@ -130,7 +130,7 @@ def main_data(raw: bytes) -> bytes:
     return raw[at + (2 if raw[at] == _SHORT else 5) :]
 
 
-def _page_header(page: int, segment_size: int) -> int:
+def page_header_bytes(page: int, segment_size: int) -> int:
     """Return the length of the header of the page at the LSN ``page``. A segment's first page has a longer one."""
     return _SHORT_PAGE_HEADER if page % segment_size else _LONG_PAGE_HEADER
 

@@ -1,9 +1,9 @@
 """Replays the log on a complete folder, and opens the server for clients when it is right.
 
 Usually PostgreSQL opens by itself at the end of the replay. Some recoveries have work to do first: drop the databases
-that were left out, rebuild indexes for this machine, or check that the old server is still lost. They replay where no
-client reaches the server (private_replay.py), do that work while it is stopped, and then start it. A long replay is
-private too, because it has settings of its own (fast_replay.py).
+that were left out, rebuild indexes for this machine, advance copied sequences, or check that the old server is still
+lost. They replay where no client reaches the server (private_replay.py), do that work while it is stopped, and then
+start it. A long replay is private too, because it has settings of its own (fast_replay.py).
 """
 
 from __future__ import annotations

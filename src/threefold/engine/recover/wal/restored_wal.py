@@ -13,7 +13,14 @@ from typing import Final
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_name
-from threefold.postgres.wal.record_search import HEADER_BYTES, WholeRecord, patches, record_bytes, records_on_page
+from threefold.postgres.wal.record_search import (
+    HEADER_BYTES,
+    WholeRecord,
+    page_header_bytes,
+    patches,
+    record_bytes,
+    records_on_page,
+)
 from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, may_have_timed, timed_backwards, timed_records
 
 _TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT, TimedKind.PREPARE)
@@ -21,7 +28,6 @@ _WINDOW_BYTES: Final = 64 * 1024
 _TAIL_BYTES: Final = 1024 * 1024  # read after a window, for records that begin in it and end later
 _ORDERED_WINDOWS: Final = 16
 ORDERED_BYTES: Final = _ORDERED_WINDOWS * _WINDOW_BYTES  # commits that are further apart have ascending times
-_PAGE_HEADER: Final = 24
 _BLOCK_HAS_IMAGE: Final = 0x10
 
 
@@ -110,7 +116,7 @@ class RestoredWal:
         """
         for begin in range(found.record.start // PAGE_BYTES * PAGE_BYTES, self._end, PAGE_BYTES):
             data = self._read(begin, begin + 4 * PAGE_BYTES)
-            header = self._header_bytes(begin + PAGE_BYTES)
+            header = page_header_bytes(begin + PAGE_BYTES, self._size)
             if page not in data[:PAGE_BYTES] + data[PAGE_BYTES + header : 2 * PAGE_BYTES]:
                 continue
             for record in records_on_page(data, begin, start=begin, segment_size=self._size):
@@ -124,14 +130,10 @@ class RestoredWal:
         for begin in range(self._start // PAGE_BYTES * PAGE_BYTES, self._end, _TAIL_BYTES):
             data = self._read(begin, begin + _TAIL_BYTES + PAGE_BYTES)
             offsets = range(0, len(data), PAGE_BYTES)
-            pages = (data[at + self._header_bytes(begin + at) : at + PAGE_BYTES] for at in offsets)
+            pages = (data[at + page_header_bytes(begin + at, self._size) : at + PAGE_BYTES] for at in offsets)
             if pattern.search(b"".join(pages)):
                 return True
         return False
-
-    def _header_bytes(self, page: int) -> int:
-        """Return the length of the header of the WAL page at this position."""
-        return _PAGE_HEADER if page % self._size else _PAGE_HEADER + 16
 
     def replace(self, found: WholeRecord, raw: bytes) -> None:
         """Overwrite the record ``found`` in its segment files with ``raw``, a record of the same length, durably."""

@@ -18,6 +18,7 @@ from threefold.engine.source.relay import protocol
 from threefold.engine.source.session import Session, until_first
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.postgres.direct_query import readable
 
 _REPORT: Final = struct.Struct("!cQQQq?")  # "r", received, flushed, applied, clock, whether it asks for a reply
 # An XLogData message has a header of 25 bytes. A keepalive is shorter.
@@ -62,7 +63,7 @@ class Forwarding:
             while True:
                 protocol.write(self._writer, self._take_changes())
                 await self._writer.drain()
-                await _readable(descriptor)
+                await readable(descriptor)
                 self._source.pgconn.consume_input()
                 protocol.write(self._writer, changes := self._take_changes())
                 if len(changes) < _SMALL_READ_BYTES:
@@ -119,13 +120,3 @@ class Forwarding:
             self._wants_reply = False
             if self._source.pgconn.flush():
                 await self._source.drain()
-
-
-async def _readable(descriptor: int) -> None:
-    """Wait until a socket has data to read."""
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(descriptor, ready.set)
-    try:
-        await ready.wait()
-    finally:
-        loop.remove_reader(descriptor)
