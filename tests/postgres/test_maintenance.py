@@ -113,9 +113,9 @@ async def test_the_guard_sees_a_waiting_commit_that_has_locked_its_database() ->
 @pytest.mark.long
 @pytest.mark.parametrize("statement", ["REINDEX TABLE pg_class", "VACUUM FULL pg_rewrite"])
 async def test_a_waiting_commit_that_has_locked_a_catalog_keeps_nobody_from_confirming_it(statement: str) -> None:
-    async with _shop() as (server, dsn):
+    async with _shop() as (server, dsn), asyncio.TaskGroup() as tasks:
         await server.set(synchronous_standby_names="threefold")
-        work = asyncio.create_task(server.sql(statement))
+        work = tasks.create_task(server.sql(statement))
         waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
         await until(lambda: server.sql(waiting, dbname="shop"), "waiting commit")
         async with aclosing(await Session.open(dsn, "slot", "guard")) as guard:
@@ -124,7 +124,6 @@ async def test_a_waiting_commit_that_has_locked_a_catalog_keeps_nobody_from_conf
             stand_in = await guard.stand_in("threefold")
             await until(lambda: stand_in.confirm() or work.done(), "end of the statement")
             await stand_in.close()
-        await work
 
 
 @pytest.mark.long
