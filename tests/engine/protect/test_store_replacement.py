@@ -45,6 +45,22 @@ async def test_the_last_filling_waits_until_both_remaining_stores_have_the_notic
     assert "S2" in joint.joining.reason
 
 
+async def test_a_remaining_store_under_another_address_never_joins() -> None:
+    joint = _JointMembership()
+    joint.stores["S2"].objects[object_keys.FORMAT] = FORMAT.encode()
+    joint.joining.target = joint.stores["S2"]
+    assert not await joint.joining.ahead(lambda _epoch, _slot: True)
+    assert "in use under another address" in joint.joining.reason
+    assert not await joint.last()
+    assert "or a copy of it" in joint.joining.reason
+
+
+async def test_an_interrupted_last_filling_can_be_repeated() -> None:
+    joint = _JointMembership()
+    assert await joint.last()
+    assert await joint.last()
+
+
 def _step(author: str) -> tuple[str, bytes]:
     key = key_of(1, 0)
     step = Step(StepKind.ORDERED, author, "2026-11-24T20:00:00+00:00", 0.0, {"to": "cloud", "source": "office"})

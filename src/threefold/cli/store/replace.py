@@ -18,7 +18,7 @@ from threefold.cli.store.options import ReplaceOptions
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine
 from threefold.engine.health.wake_up import current_leader
 from threefold.engine.protect.fill import AHEAD
-from threefold.engine.protect.store_replacement import change_membership, membership_in_log
+from threefold.engine.protect.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import duration, size
@@ -190,11 +190,10 @@ async def _dry_run(given: ReplaceOptions, named: ConfiguredStores) -> None:
         raise Refused(
             f"{named.joining} cannot be used: {probed.refusal}", hint=hint or "use another bucket or provider"
         )
+    if current_stage == "filling" and isinstance(format_object, Unknown):
+        raise Refused(f"{named.joining} does not answer: {format_object.reason}", hint=format_object.hint)
     if current_stage == "filling" and format_object is not ABSENT:
-        raise Refused(
-            f"{named.joining} already belongs to a log, or does not answer",
-            hint="empty it, or give it a new prefix and another name",
-        )
+        raise Refused(f"{named.joining} already belongs to a log", hint=HAS_LOG_HINT)
     left = max(total - copied, 0)
     facts: dict[str, Any] = {
         "stage": current_stage,

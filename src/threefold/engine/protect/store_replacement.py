@@ -59,6 +59,8 @@ from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, Unmarke
 from threefold.storage.verification import verify_object
 
 SWITCHES = "switches"
+# Never advise emptying it: its data may be one of the two copies of a commit.
+HAS_LOG_HINT = "it may be a store in use under another address; choose a new bucket, prefix or folder"
 _PARALLEL_CHECKS = 4
 
 
@@ -164,13 +166,27 @@ class JoiningStore:
         found = await self.target.read(object_keys.FORMAT)
         if isinstance(found, bytes):
             theirs = Format.decode(found)
-            return (theirs.log, theirs.key_id) == (self.log.log, self.log.key_id)
+            return (theirs.log, theirs.key_id) == (self.log.log, self.log.key_id) and await self._is_separate(found)
         if found is not ABSENT:
             return False
         try:
             await admit(self.target, self.log, self.clock)
         except Unavailable:
             return False
+        return True
+
+    async def _is_separate(self, format_object: bytes) -> bool:
+        """Decide whether the new store's format object is its own, as after an interrupted last pass.
+
+        Its address may have been changed to that of a store that stays. One copy would then count as two.
+        """
+        for store in self.staying:
+            theirs = await store.read(object_keys.FORMAT)
+            if isinstance(theirs, Unknown):
+                return False
+            if theirs == format_object:  # each store has its own incarnation
+                self._set_reason(f"it is {store.name} or a copy of it: choose a new bucket, prefix or folder")
+                return False
         return True
 
     async def _ensure_announced(self) -> bool:
@@ -210,7 +226,7 @@ class JoiningStore:
         found = await self.target.read(object_keys.FORMAT)
         if isinstance(found, bytes):
             self.refused = True
-            self._set_reason("it holds a log's format object, so it was a member before: empty it, or use a new prefix")
+            self._set_reason(f"it already belongs to a log: {HAS_LOG_HINT}")
             return False
         if isinstance(found, Unmarked):
             self._set_reason(f"its folder has no marker yet: run `threefold store replace {self.membership.leaving}`")
