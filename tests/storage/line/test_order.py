@@ -201,3 +201,17 @@ async def test_a_store_away_from_the_site_does_not_lag_behind_one_at_the_site(pr
             await uploads.settle()
         assert bool({"entry", "pack"} - stores.stores["S3"].objects.keys()) is lags
     await stores.close()
+
+
+async def test_the_only_distant_store_gets_all_of_a_large_upload():
+    line = NarrowLine(RATE)
+    stores = memory_set(store=lambda name: line.store(name) if name == "S3" else MemoryStore(name))
+    stores.prompt = ["S3"]
+    async with stores.uploads(awaited=True) as uploads:
+        for number in range(20):
+            await uploads.put(f"pack{number}", BODY)
+        await uploads.settle()
+    await stores.put("entry", b"small")
+    await delay(25 * COPY_S)
+    assert stores.stores["S3"].objects.keys() == stores.stores["S1"].objects.keys()
+    await stores.close()

@@ -81,6 +81,11 @@ class OrderedCopies:
         """Return whether two stores have the object."""
         return self._stored >= QUORUM
 
+    @property
+    def waits_for_line(self) -> bool:
+        """Return whether the third copy is expected to be late, because the first two need the line."""
+        return self.spare is not None or (self._awaited and bool(self._prompt) and self.size > SMALL_BYTES)
+
     def is_arriving_at(self, store: ObjectStore) -> bool:
         """Return whether a part of this object has reached ``store``, and the rest is on its way."""
         transfer = self._transfers.get(store.name)

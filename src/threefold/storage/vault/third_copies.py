@@ -12,7 +12,7 @@ from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.copies import OrderedCopies
 
 _MAX_BYTES: Final = 32 * 2**20
-MAX_SPARE_BYTES: Final = 128 * 2**20  # of copies that were held back on purpose: all that commits wait for at once
+MAX_SPARE_BYTES: Final = 128 * 2**20  # of copies that wait for the line: all that commits wait for at once
 _TASK_BYTES: Final = 64 * 1024  # limits the number of small ones, too
 _CLOSE_S: Final = 1.0
 
@@ -26,7 +26,7 @@ class ThirdCopies:
 
     def keep(self, task: asyncio.Task[Any], copies: OrderedCopies) -> None:
         """Let the ``task`` for the last of the ``copies`` go on, or cancel it if too many bytes wait."""
-        sizes, limit = (self._sizes, _MAX_BYTES) if copies.spare is None else (self._spare_sizes, MAX_SPARE_BYTES)
+        sizes, limit = (self._spare_sizes, MAX_SPARE_BYTES) if copies.waits_for_line else (self._sizes, _MAX_BYTES)
         if sum(sizes.values()) >= limit:
             task.cancel()
             return
