@@ -13,7 +13,7 @@ from threefold.cli.status.all_systems import _reasons
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.finding import Finding, Severity
-from threefold.operations.status.wording import snapshot_line
+from threefold.operations.status.wording import pin_lines, snapshot_line
 from threefold.storage.vault.copy_records import Pin
 
 
@@ -44,4 +44,6 @@ def test_the_table_of_all_systems_names_each_serious_reason() -> None:
 
 def test_status_names_a_pin_whose_snapshot_is_lost() -> None:
     catalogue = SimpleNamespace(summaries=[], lost_pins=lambda: [Pin("1", "audit", "gone")])
-    assert "pinned as audit" in str(snapshot_line(SimpleNamespace(catalogue=catalogue)))
+    points = SimpleNamespace(catalogue=catalogue)
+    assert "pinned as audit" in str(pin_lines(points))
+    assert "no recovery is possible" in str(snapshot_line(points))

@@ -94,6 +94,7 @@ async def test_a_target_in_a_gap_is_refused_with_both_neighbours():
         with pytest.raises(BadInput, match="between two old copies") as raised:
             await find(system, target)
         assert [each for each in system.snapshots if each.id in raised.value.hint] == [before, after]
+        assert raised.value.hint.count("--isolated") == 2
     with pytest.raises(BadInput, match="is a single moment"):
         await find(system, Latest(), before.id)
     for target in (Time(before.stopped), Position(before.stop)):

@@ -145,7 +145,8 @@ async def test_a_store_is_not_complete_if_a_bundle_of_its_only_source_is_damaged
     spared, emptied = here.stores["S1"], here.stores["S2"]
     await emptied.delete(list(emptied.objects))
     damage(spared, here.on_s1("bundles")[0], "middle byte")
-    assert not (await fill(emptied, [spared], KEYRING, here.leading.scope.codec, lambda *_: True)).complete
+    done = await fill(emptied, [spared], KEYRING, here.leading.scope.codec, lambda *_: True)
+    assert (done.complete, done.damaged) == (False, (here.on_s1("bundles")[0],))
 
 
 async def test_a_scrub_accepts_bundles_and_waits_for_the_open_one(here):

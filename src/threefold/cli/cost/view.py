@@ -195,7 +195,7 @@ def _protection_options(report: CostReport) -> list[Table | str]:
         limits.append("The rate of commits is unknown, so sync can cost much more, and async can lose more changes.")
     else:
         limits.append("The changes that async can lose are a lower bound: several changes can share a log entry.")
-    return [rows, *why, *limits, "Async gathers commits, and so needs fewer writes."]
+    return [rows, *why, *limits, "Async needs fewer writes, unless the application sets synchronous_commit = on."]
 
 
 def _providers(report: CostReport) -> Table:

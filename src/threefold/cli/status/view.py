@@ -65,7 +65,8 @@ def other_lines(whole: SystemStatus) -> list[RenderableType]:
     if status.standing.reasons:
         return []
     drills = wording.drill_lines(status.drills) if status.drills else []
-    lines = [*_markup([wording.snapshot_line(whole.points)]), *_outlook_lines(whole.outlook), *_markup(drills)]
+    snapshots = [wording.snapshot_line(whole.points), *wording.pin_lines(whole.points)]
+    lines = [*_markup(snapshots), *_outlook_lines(whole.outlook), *_markup(drills)]
     return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
 
 

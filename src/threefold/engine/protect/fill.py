@@ -127,7 +127,11 @@ async def fill_voter(
     serves as a further source for damaged entries.
     """
     if not joined or deps.named is None:
-        return await fill(deps.stores[name], sources, deps.keyring, codec, counts, postpones=postpones, pending=pending)
+        done = await fill(deps.stores[name], sources, deps.keyring, codec, counts, postpones=postpones, pending=pending)
+        if bundles := [key for key in done.damaged if object_keys.short_bundle_of(key)]:
+            problem = "store cannot be filled: its only source has a damaged bundle"
+            deps.report(problem, level="error", store=name, key=bundles[0], hint="bring back the third store")
+        return done
     left = deps.all_stores.get(deps.named.leaving)
     done = await fill_joined(deps.stores[name], sources, left, deps.keyring, codec, counts)
     if done.damaged:
@@ -253,13 +257,17 @@ class _Pass:
         self.complete = self.complete and keys is not None
         scope = Scope((source.name,), self._codec, "")
         for epoch, slots in filter(None, map(object_keys.short_bundle_of, sorted(keys or ()))):
-            bundle = await source.read(object_keys.short_bundle_key(epoch, slots))
+            key = object_keys.short_bundle_key(epoch, slots)
+            bundle = await source.read(key)
             entries = entries_in(scope, epoch, slots.start, slots, bundle)
             self._unbundled = {object_keys.slot_key(*entry.position): entry.body for entry in entries}
             await self.copy(source, sorted(self._unbundled.keys() - have))
             is_damaged = isinstance(bundle, bytes) and not entries
             is_needed = any(object_keys.slot_key(epoch, slot) not in have for slot in slots)
-            if isinstance(bundle, Unknown) or (is_damaged and is_needed) or self.target_fails:
+            if is_damaged and is_needed:
+                self.damaged.add(key)
+                self.complete = False
+            if isinstance(bundle, Unknown) or self.target_fails:
                 self.complete = False
                 return
 

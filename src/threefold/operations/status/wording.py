@@ -214,10 +214,6 @@ def snapshot_line(points: RecoveryPoints | ThreefoldError) -> Line:
     if isinstance(points, ThreefoldError):
         hint = points.hint or "run `threefold verify`"
         return Line(Tone.BAD, points.message, "The recovery points are unknown:", hint)
-    if lost := ", ".join(pin.name for pin in points.catalogue.lost_pins()):
-        return Line(
-            Tone.WARNING, lead=f"No store has the snapshot that is pinned as {lost}.", hint="run `threefold verify`"
-        )
     if not points.catalogue.summaries:
         return Line(Tone.WARNING, "No snapshot yet, so no recovery is possible. Take one: threefold snapshot")
     last = points.catalogue.summaries[-1]
@@ -227,6 +223,17 @@ def snapshot_line(points: RecoveryPoints | ThreefoldError) -> Line:
             Tone.WARNING, lead=f"Last snapshot {moment(last.stopped)} ({size(last.size)}, with damaged pages){end}."
         )
     return Line(Tone.GOOD, f"Last snapshot {moment(last.stopped)} ({size(last.size)}){end}.")
+
+
+def pin_lines(points: RecoveryPoints | ThreefoldError) -> list[Line]:
+    """Name each pin whose snapshot is lost."""
+    lost = [] if isinstance(points, ThreefoldError) else points.catalogue.lost_pins()
+    return [
+        Line(
+            Tone.WARNING, lead=f"No store has the snapshot that is pinned as {pin.name}.", hint="run `threefold verify`"
+        )
+        for pin in lost
+    ]
 
 
 def drill_lines(drills: DrillStatus) -> list[Line]:

@@ -58,8 +58,8 @@ def with_exact_time(snapshots: Sequence[Summary], target: Target) -> Target:
 
 
 def moment_command(snapshot: str) -> str:
-    """Return the command that recovers the moment of a snapshot."""
-    return f"threefold recover --to immediate --snapshot {original(snapshot)}"
+    """Return the command that recovers the moment of a snapshot. An old copy must not run its jobs again."""
+    return f"threefold recover --to immediate --snapshot {original(snapshot)} --into DIR --isolated"
 
 
 def gap_error(target: Target, before: Summary, snapshots: Sequence[Summary]) -> BadInput:
