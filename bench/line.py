@@ -22,6 +22,7 @@ from tests.support.line import Line, missing_requirement, office_line
 
 from bench.line_process import TRANSPORTS
 from bench.rig import STORES, Rig
+from bench.sftp import distant_sftp_stores
 
 _COMMIT_INTERVAL_S: Final = 0.2
 _QUIET_S: Final = 6.0  # the rest has been sent when the line carries only commits and beacons for this long
@@ -43,7 +44,8 @@ class _LineRig(Rig):
         return [sys.executable, "-m", "bench.line_process", self.transport, *arguments]
 
     def accepted_bytes(self) -> int:
-        lines = (line for name in STORES for line in (self.base / f"{name}.log").read_text().split("\n")[:-1])
+        logs = [self.base / f"{name}.log" for name in (*STORES, "protect")]
+        lines = (line for log in logs for line in log.read_text().split("\n")[:-1])
         return sum(int(line.split()[1]) for line in lines if line.startswith("accepted "))
 
 
@@ -75,11 +77,12 @@ def _row(mbit: float, options: argparse.Namespace) -> list[str]:
         sample = min(size, int(mbit * 1e6 / 8 * _MAX_PLAIN_S / 2))
         plain_s = _two_plain_copies_s(line, sample) * size / sample
         rig.sql("CREATE TABLE commits (n int); CREATE TABLE import (data bytea STORAGE EXTERNAL)")
-        addresses = {name: rig.address(name).replace("127.0.0.1", line.address) for name in STORES}
-        with rig.with_addresses(addresses), rig.ours():
-            cells = _measure(rig, line, size, plain_s)
-            if options.log:
-                print((rig.base / "protect.log").read_text(), file=sys.stderr)
+        with distant_sftp_stores(rig, 0.0) if options.transport == "sftp" else rig.with_addresses({}):
+            rig.config.write_text(line.through(rig.config.read_text()))
+            with rig.ours():
+                cells = _measure(rig, line, size, plain_s)
+        if options.log:
+            print((rig.base / "protect.log").read_text(), file=sys.stderr)
     return [f"{plain_s:.1f}", *cells]
 
 

@@ -1,6 +1,6 @@
 """`python -m bench.line_process TRANSPORT ...`: a `threefold` command for bench/line.py that uses this transport.
 
-A storage server also prints ``accepted BYTES KEY`` for each object that it stores.
+A storage server also prints ``accepted BYTES KEY`` for each object that it stores. For an SFTP server, its client does.
 """
 
 from __future__ import annotations
@@ -11,14 +11,25 @@ from unittest.mock import patch
 
 from threefold.cli.main import run
 from threefold.storage.server.catalog import Catalog
+from threefold.storage.stores.sftp.store import SftpStore
+from threefold.storage.stores.store import CreateResult
 
-TRANSPORTS: Final = ("frames", "s3", "obstore")  # as for our own storage server, for S3, and for Google or Azure
+# As for our own storage server, for S3, and for Google or Azure. With "sftp", two stores are OpenSSH servers.
+TRANSPORTS: Final = ("frames", "s3", "obstore", "sftp")
+_CREATE: Final = SftpStore.create
 _PUT: Final = Catalog.put
 
 
 def _put(catalog: Catalog, bucket: str, key: str, entry: Any) -> Any:
     print("accepted", entry.size, key, flush=True)
     return _PUT(catalog, bucket, key, entry)
+
+
+async def _create(store: SftpStore, key: str, body: bytes) -> Any:
+    answer = await _CREATE(store, key, body)
+    if answer is CreateResult.CREATED:
+        print("accepted", len(body), key, flush=True)
+    return answer
 
 
 if __name__ == "__main__":
@@ -29,4 +40,6 @@ if __name__ == "__main__":
             patch("threefold.kernel.frames.PROTOCOL", "none").start()
     elif transport == "obstore":
         patch("threefold.storage.stores.clients._direct_arguments", return_value=None).start()
+    elif transport == "sftp":
+        patch.object(SftpStore, "create", _create).start()
     run()

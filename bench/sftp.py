@@ -44,6 +44,8 @@ def distant_sftp_stores(rig: Rig, delay: float) -> Iterator[None]:
                 "host_key": server.host_key,
                 "private_key": f"file:{server.key_file}",
             }
+        for store in settings["store"]:
+            store["at_site"] = False
         rig.config.write_text(tomlkit.dumps(settings))
         stack.enter_context(relay(rig, [(ports[name], targets[name]) for name in STORES], delay=delay))
         yield

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import sys
 from collections.abc import AsyncIterator
@@ -16,6 +17,7 @@ import pytest
 
 from tests.support.command_line import place
 from tests.support.console import RunningConsole
+from tests.support.line import missing_requirement, office_line
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster, small_disk
 from tests.support.service.manager import UnitRunner
@@ -210,3 +212,34 @@ async def test_an_sftp_store_replaces_a_bucket_and_is_replaced_by_one(office: Of
     office.box.kill()
     shutil.rmtree(office.nas.folder / "my dr")
     await office.run("verify")
+
+
+@pytest.mark.parametrize("shape", [{"loss": 0.02}, {"queue_s": 5}], ids=["loss", "deep queue"])
+async def test_all_transfers_end_on_a_bad_line(office: Office, place: Path, shape: dict) -> None:
+    """The first snapshot, a file, an import, the filling of an emptied store, and a recovery."""
+    if reason := missing_requirement():
+        pytest.skip(reason)
+    primary, scan = office.primary, os.urandom(4 * 10**6)
+    folder = office.nas.folder / "my dr"
+    with office_line() as line:
+        line.up.shape(8, **shape)
+        line.down.shape(8, **shape)
+        office.config.write_text(line.through(office.config.read_text()).replace("at_site = true", "at_site = false"))
+        async with office.here.up(*UP):
+            (place / "uploads/scan").write_bytes(scan)
+            await primary.sql(f"CREATE TABLE import AS SELECT decode('{scan.hex()}', 'hex')")
+            folder.rename(office.nas.folder / "lost")
+            await office.run("store repair S2 --declare-empty")
+            await until((folder / "shop/format").exists, "the vote of the filled store")
+            primary.server.kill()
+        assert line.up.sent_bytes() > 6 * len(scan)
+        office.here.stores[0].kill()
+        shutil.rmtree(place / "uploads")
+
+        recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
+        try:
+            await office.run(f"recover --into data --production --start --port {recovered.server.port}")
+            assert await recovered.sql("TABLE import") == [(scan,)]
+            assert (place / "uploads/scan").read_bytes() == scan
+        finally:
+            recovered.server.kill()
