@@ -49,6 +49,9 @@ class Timing:
 
 async def measure(folder: Path, setup: str, source: Path | None, timing: Timing) -> Requests:
     await asyncio.to_thread(create_home, folder, ports=random_ports(), standby="warm" if setup == "warm" else "cold")
+    if source:  # earlier builds refuse this setting, which affects only prune
+        config = Home.at(folder).config
+        config.write_text(config.read_text().replace("log_between_copies", "# log_between_copies"))
     stack = CountedStack(Home.at(folder), source)
     reports = RestartCallbacks(print, print)
     try:
