@@ -38,6 +38,7 @@ class Connection:
     moved_at: float  # bytes have arrived, at either end
     uploaded_at: float = -inf  # bytes of one request have been arriving from one look to the next
     downloaded_at: float = -inf  # the same for one response
+    response_began_at: float = inf  # bytes have first arrived since the last request
     crowded_at: float = -inf  # it has made progress in sending, but lost packets or had to hold bytes back
     gap_at: float = -inf  # a packet from the store was missing
 
@@ -48,6 +49,7 @@ class Connection:
         has_sent = (info.bytes_acked, info.delivered) != (before.bytes_acked, before.delivered)
         has_received = info.data_segs_in != before.data_segs_in
         if has_sent:
+            self.response_began_at = inf
             acknowledged_at = now - info.last_ack_recv / 1e3
             self.moved_at = max(self.moved_at, acknowledged_at)
             if not has_received and (before.unacked or before.notsent_bytes):
@@ -59,6 +61,7 @@ class Connection:
             if info.rcv_ooopack != before.rcv_ooopack:
                 received_at = self.gap_at = max(received_at, now - info.last_ack_recv / 1e3)
             self.moved_at = max(self.moved_at, received_at)
+            self.response_began_at = min(self.response_began_at, received_at)
             if not has_sent:
                 self.downloaded_at = received_at
 
@@ -72,8 +75,19 @@ class Connection:
     def round_trip_s(self) -> float:
         """Return a high estimate of the round-trip time. The deviation rises first when a queue fills."""
         sending = self.info.rtt + self.info.rttvar if self.info.rtt else 0
-        receiving = self.info.rcv_rtt if seconds_since(self.downloaded_at) < _RECENT_S else 0
-        return min(max(sending, receiving) / 1e6, _MAX_DELAY_S)
+        return min(max(sending / 1e6, self._download_round_trip_s), _MAX_DELAY_S)
+
+    @property
+    def _download_round_trip_s(self) -> float:
+        """Return the round-trip time that a recent download shows, or 0.
+
+        With small responses, the kernel's estimate is the time in which a whole window has arrived, including the
+        pauses between requests (``tcp_rcv_rtt_measure``). So it counts only up to the duration of the response.
+        """
+        arriving_s = self.downloaded_at - self.response_began_at
+        if arriving_s <= 0 or seconds_since(self.downloaded_at) >= _RECENT_S:
+            return 0.0
+        return min(self.info.rcv_rtt / 1e6, arriving_s)
 
 
 class Connections:
