@@ -118,10 +118,12 @@ class _FailsOnce(MemoryStore):
     """A store whose first reply is an error."""
 
     failed = False
+    delay_s = 0.0
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
         if not self.failed:
             self.failed = True
+            await SystemClock().sleep(self.delay_s)
             return Unknown("503")
         return await super().read(key, start=start, length=length)
 
@@ -131,9 +133,12 @@ class _UnreachableStore(MemoryStore):
         return Unknown("cannot be reached")
 
 
-async def test_with_one_store_unreachable_a_single_error_of_another_is_retried() -> None:
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize("delay_s", [0, 5], ids=["error", "time-out"])
+async def test_with_one_store_unreachable_a_single_error_of_another_is_retried(delay_s: float) -> None:
     stores = _stores()
     flaky = _FailsOnce("S2")
+    flaky.delay_s = delay_s
     flaky.objects = dict(stores["S2"].objects)
     stores |= {"S1": _UnreachableStore("S1"), "S2": flaky}
     extent = await read_extent(stores, KEYRING, SystemClock(), timeout_s=5)

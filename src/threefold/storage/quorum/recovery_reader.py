@@ -219,12 +219,14 @@ async def _read_statuses(
     With one store down, a single failed request to another one must not stop a recovery.
     """
     until, pause = clock.monotonic() + timeout_s, _FORMAT_RETRY_PAUSE_S
-    while True:
-        statuses = await driver.run(read_store_statuses(stores))
-        if len(statuses.members) >= decisive or not statuses.silent or clock.monotonic() + pause > until:
-            return statuses
+    statuses = await driver.run(read_store_statuses(stores))
+    if statuses.members:
+        until = clock.monotonic() + timeout_s  # a request that timed out must not use up the time for retries
+    while len(statuses.members) < decisive and statuses.silent and clock.monotonic() + pause <= until:
         await clock.sleep(pause * (0.5 + clock.random()))
         pause *= 2
+        statuses = await driver.run(read_store_statuses(stores))
+    return statuses
 
 
 def _moved(scope: Scope, named: tuple[str, ...], now: Membership) -> Scope:
