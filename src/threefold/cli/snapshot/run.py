@@ -48,7 +48,7 @@ from threefold.workflows.production import require_production
 if TYPE_CHECKING:
     from threefold.operations.upkeep.renew import RenewalResult
 
-_BEACON_ATTEMPTS = 3
+_BEACON_PAUSES_S = (0.0, 1.0, 3.0)  # before each attempt to read it
 _CONNECT_TIMEOUT_S = 10.0
 _MAX_LAG_BYTES = 64 * 2**20  # with at most this lag, a standby soon reaches the snapshot's end
 
@@ -109,15 +109,17 @@ async def _take(given: SnapshotOptions, pin: Callable[[Components, str], Awaitab
 
 
 async def _leader(parts: Components) -> LeaderStatus:
-    for _ in range(_BEACON_ATTEMPTS):
+    """Return the leader's beacon. The first one appears a moment after `protect` has begun to stream."""
+    for pause_s in _BEACON_PAUSES_S:
+        await parts.clock.sleep(pause_s)
         leader, certain = await find_leader(parts.stores, parts.keyring)
         if leader is not None:
             return leader
-        if certain:
-            raise Unavailable(
-                "no DRaaS server has written to these stores",
-                hint="start `threefold protect`; see also `threefold status`",
-            )
+    if certain:
+        raise Unavailable(
+            "no DRaaS server has reported to these stores",
+            hint="start `threefold protect`; see also `threefold status`",
+        )
     raise Unavailable("cannot read the DRaaS server's beacon from the stores", hint="run `threefold check`")
 
 
