@@ -51,6 +51,22 @@ async def test_commits_wait_for_two_copies_and_the_third_follows():
     assert line.sent == 12 * len(BODY)
 
 
+@pytest.mark.parametrize("answer_s", [0.6, 1.5])
+@pytest.mark.parametrize("size", [200_000, 900_000])
+async def test_stores_that_are_slow_to_answer_get_their_creates_together(size, answer_s):
+    class SlowToAnswer(MemoryStore):
+        async def create(self, key, body):
+            await delay(answer_s)
+            return await super().create(key, body)
+
+    stores = memory_set(store=SlowToAnswer)
+    await stores.put("first", bytes(size))
+    began = CLOCK.monotonic()
+    await asyncio.gather(*(stores.put(f"next{number}", bytes(size)) for number in range(8)))
+    assert CLOCK.monotonic() - began == pytest.approx(answer_s, abs=0.2)
+    await stores.close()
+
+
 async def test_copies_that_are_held_back_leave_room_for_those_of_small_entries(monkeypatch):
     monkeypatch.setattr("threefold.storage.vault.third_copies._MAX_BYTES", len(BODY))
     _, stores = behind_line()

@@ -103,7 +103,8 @@ class Route:
             self.speed.rate = 0.0
         elif transfer.size:
             size = transfer.delivered if cancelled else transfer.size
-            self.speed.record(size, now - transfer.began_at, crowded=transfer.was_crowded)
+            quiet_s = 0.0 if cancelled else now - transfer.moved_at
+            self.speed.record(size, now - transfer.began_at, crowded=transfer.was_crowded, quiet_s=quiet_s)
 
     def note_progress(self, transfer: Transfer, sent: int, now: float) -> None:
         """Count bytes that have arrived. A long awaited transfer shows the store's speed before it ends."""

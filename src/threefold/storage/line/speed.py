@@ -12,6 +12,7 @@ from typing import Final
 _NARROW_RATE: Final = 1e6
 _WIDE_RATE: Final = 15e6  # more than 100 Mbit/s
 _SLOW_S: Final = 0.5  # a shorter create shows the store's latency rather than the line's rate
+_MAX_LATENCY_S: Final = 2.0  # a longer wait may hide a slow line, as behind a proxy
 _WINDOW_S: Final = 0.25
 _MIN_WINDOW_BYTES: Final = 32 * 1024
 
@@ -37,10 +38,16 @@ class Speed:
         """Decide whether a create of ``size`` bytes may begin beside ``flying`` bytes. A single one always may."""
         return not flying or not self.is_narrow or flying + size <= max(self.rate * _WINDOW_S, _MIN_WINDOW_BYTES)
 
-    def record(self, size: int, seconds: float, *, crowded: bool) -> None:
-        """Learn from ``size`` bytes that have arrived in ``seconds``. ``crowded``: they have met a queue or a loss."""
+    def record(self, size: int, seconds: float, *, crowded: bool, quiet_s: float = 0.0) -> None:
+        """Learn from ``size`` bytes that have arrived in ``seconds``. ``crowded``: they have met a queue or a loss.
+
+        During the last ``quiet_s``, no bytes were seen to arrive. If only that has made the create slow, the store is
+        slow to answer, and creates of this size gain nothing by taking turns.
+        """
+        if seconds - quiet_s < _SLOW_S < seconds < _MAX_LATENCY_S:
+            seconds = _SLOW_S
         rate = size / max(seconds, 0.001)
-        if seconds < _SLOW_S:
+        if seconds <= _SLOW_S:
             self.rate = max(self.rate, rate)
             self.is_crowded |= crowded
         else:
