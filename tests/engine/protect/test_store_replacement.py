@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.support.storage.joint_membership import FORMAT, JOINT, KEYRING, _JointMembership
@@ -55,9 +57,32 @@ async def test_a_remaining_store_under_another_address_never_joins() -> None:
     assert "or a copy of it" in joint.joining.reason
 
 
+async def test_the_leaving_store_under_another_address_never_joins() -> None:
+    joint = _JointMembership()
+    joint.joining.target = joint.joining.leaving = leaving = MemoryStore("S3")
+    leaving.objects[object_keys.FORMAT] = replace(FORMAT, incarnation="leaving").encode()
+    assert not await joint.last()
+    assert "it is S3 or a copy of it" in joint.joining.reason
+
+
+async def test_a_store_that_overwrites_does_not_join_in_the_last_filling() -> None:
+    class Overwriting(MemoryStore):
+        async def create(self, key, body):
+            self.objects.pop(key, None)
+            return await super().create(key, body)
+
+    joint = _JointMembership()
+    joint.joining.target = target = Overwriting("S4")
+    assert not await joint.last()
+    assert joint.joining.refused
+    assert object_keys.FORMAT not in target.objects
+
+
 async def test_an_interrupted_last_filling_can_be_repeated() -> None:
     joint = _JointMembership()
     assert await joint.last()
+    joint.joining.leaving = leaving = MemoryStore("S3")
+    leaving.silent = True
     assert await joint.last()
 
 

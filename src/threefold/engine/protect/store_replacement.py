@@ -167,7 +167,7 @@ class JoiningStore:
         if isinstance(found, bytes):
             theirs = Format.decode(found)
             return (theirs.log, theirs.key_id) == (self.log.log, self.log.key_id) and await self._is_separate(found)
-        if found is not ABSENT:
+        if found is not ABSENT or not await self._may_join():  # its address may have changed since the first pass
             return False
         try:
             await admit(self.target, self.log, self.clock)
@@ -178,14 +178,16 @@ class JoiningStore:
     async def _is_separate(self, format_object: bytes) -> bool:
         """Decide whether the new store's format object is its own, as after an interrupted last pass.
 
-        Its address may have been changed to that of a store that stays. One copy would then count as two.
+        Its address may have been changed to that of another store. One copy would then count as two, or be deleted
+        with the store that leaves. That one is often unreachable, so it need not answer.
         """
-        for store in self.staying:
+        for store in [*self.staying, *([self.leaving] if self.leaving else [])]:
             theirs = await store.read(object_keys.FORMAT)
-            if isinstance(theirs, Unknown):
+            if isinstance(theirs, Unknown) and store is not self.leaving:
                 return False
             if theirs == format_object:  # each store has its own incarnation
-                self._set_reason(f"it is {store.name} or a copy of it: choose a new bucket, prefix or folder")
+                abandon = f"threefold store replace {self.membership.leaving} --abandon"
+                self._set_reason(f"it is {store.name} or a copy of it: restore its address, or run `{abandon}`")
                 return False
         return True
 
