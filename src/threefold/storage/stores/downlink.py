@@ -29,7 +29,7 @@ _FULL_SHARE: Final = 0.5  # of the highest rate
 _FAST_BYTES_PER_S: Final = 6e6  # above this, the trial takes as long as the further copies
 _BYTES_PER_S_FOR_A_READ: Final = 64e3  # connections that get less lose many packets
 _MIN_READS: Final = 3
-_NOT_ASKED: Final = Unknown("was not asked, because the line is full")
+_NOT_ASKED: Final = Unknown("was not asked, because its copy was no longer needed")
 
 
 class Downlink:
