@@ -1,0 +1,96 @@
+"""Answers how this Threefold was installed, and how another machine gets this version.
+
+The Debian package and the archive have the same files, with a Python of their own (tools/package). Their installer
+keeps each version in ``HOME/versions/VERSION``, and points the link ``HOME/current`` to the one in use. A process runs
+from its version's folder, so an upgrade does not change its files. What outlives a process names the link.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+DEBIAN_HOME: Final = Path("/usr/lib/threefold")
+_MARKER: Final = "THREEFOLD_VERSION"  # a file beside the folder of a package's Python
+_DEBIAN_ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
+_SYSTEM_COMMAND: Final = Path("/usr/bin/threefold")  # the sudo of Red Hat does not search /usr/local/bin
+
+
+class Kind(StrEnum):
+    """The ways to install Threefold."""
+
+    DEBIAN = "deb"
+    ARCHIVE = "archive"
+    IMAGE = "image"
+    PIP = "pip"
+
+
+def installation_kind() -> Kind:
+    """Find out how the running Threefold was installed."""
+    if "THREEFOLD_IMAGE" in os.environ:
+        return Kind.IMAGE
+    folder = package_folder()
+    if folder is None:
+        return Kind.PIP
+    return Kind.DEBIAN if folder.is_relative_to(DEBIAN_HOME) else Kind.ARCHIVE
+
+
+def package_folder() -> Path | None:
+    """Return the folder of the running version, if that comes from the Debian package or the archive."""
+    folder = Path(sys.prefix).parent
+    return folder if (folder / _MARKER).exists() else None
+
+
+def lasting_path(path: Path) -> Path:
+    """Return the name that a file of this installation still has after an upgrade. Other paths stay as they are."""
+    folder = package_folder()
+    if folder is None or folder.parent.name != "versions" or not path.is_relative_to(folder):
+        return path
+    return folder.parents[1] / "current" / path.relative_to(folder)
+
+
+def lasting_python() -> Path:
+    """Return the Python that a unit or a hint names. After an upgrade, it runs the new version."""
+    folder = package_folder()
+    return lasting_path(folder / "bin/python") if folder else Path(sys.executable)
+
+
+def is_on_system_path() -> bool:
+    """Decide whether `threefold` starts this installation for every user, also after `sudo`."""
+    folder = package_folder()
+    return folder is not None and _SYSTEM_COMMAND.resolve() == lasting_path(folder / "bin/threefold").resolve()
+
+
+def debian_architecture() -> str:
+    """Return Debian's name for this machine's processor."""
+    machine = os.uname().machine
+    return _DEBIAN_ARCHITECTURES.get(machine, machine)
+
+
+def package_file(kind: Kind, version: str) -> str:
+    """Name the archive of a version, or for the other kinds its Debian package."""
+    if kind is Kind.ARCHIVE:
+        return f"threefold-{version}-linux-{os.uname().machine}.tar.gz"
+    return f"threefold_{version}_{debian_architecture()}.deb"
+
+
+def install_command(kind: Kind) -> str:
+    """Return what root types to install Threefold, in the folder with the `package_file` or, for pip, the source."""
+    if kind is Kind.DEBIAN:
+        return "apt-get install -y ./threefold_*.deb"
+    if kind is Kind.ARCHIVE:
+        return "tar -xf threefold-*-linux-*.tar.gz && threefold-*/install"
+    return "python3 -m venv /opt/threefold && /opt/threefold/bin/pip install . && PATH=/opt/threefold/bin:$PATH"
+
+
+def how_to_get(kind: Kind, version: str) -> str:
+    """Say in one or two sentences what a new machine needs for the `install_command`."""
+    if kind in {Kind.DEBIAN, Kind.ARCHIVE}:
+        return (
+            f"The file {package_file(kind, version)}, or a newer one. "
+            "Keep a copy away from this site; `make package` builds it from Threefold's source."
+        )
+    return f"Python 3.11 or newer, and the source of Threefold {version} or newer. Keep a copy away from this site."
