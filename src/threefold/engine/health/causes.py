@@ -1,0 +1,178 @@
+"""Decides which finding is a cause, and which findings only follow from it. Pure.
+
+The alerts, the console and `threefold status` all lead with this result. A finding that no rule names is a cause of its
+own, so a loss, two writable servers or a new kind of finding is never hidden behind another one.
+
+The rules read ids and texts, because findings also come from the beacons and fault logs of other releases.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final
+
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.majority import QUORUM
+
+ON_OWN_DISK: Final = " (on Threefold's disk)"  # marks a lack of room that has the same cause as the finding own-disk
+
+
+class Origin(StrEnum):
+    """The parts whose failure causes further findings."""
+
+    STORES = "stores"  # fewer than two work
+    DATABASE = "database"
+    LINE = "line"
+    SERVICE = "service"  # the DRaaS server
+    AGENT = "agent"
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A cause with the findings that follow from it. ``origin`` is None if the cause is none of those parts."""
+
+    cause: Finding
+    consequences: tuple[Finding, ...] = ()
+    origin: Origin | None = None
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """Return the cause and its consequences."""
+        return (self.cause, *self.consequences)
+
+    @property
+    def is_outage(self) -> bool:
+        """Return whether the event keeps new changes from being saved or protected."""
+        return self.origin is not None or any(map(interrupts, self.findings))
+
+
+_OF_COMMITS: Final = re.compile(
+    r"protection|guard|guard-not-acting|leader|stores|spool|primary|line-full|snapshot-pending|commit-wait(/.*)?"
+    r"|files-agent/.*|files/.*/failing"
+)
+# Each pattern is searched in "ID: TEXT". The first match applies.
+_SIGNS: Final = (
+    (Origin.AGENT, r"^files-agent/\S+ (?!unknown|the state of)"),
+    (None, r"^files|^guard-not-acting"),
+    (Origin.SERVICE, r"the DRaaS server is not connected"),
+    (Origin.STORES, r"^(stores|spool):|too few stores answer|stores (take writes|are full)|status from the stores"),
+    (Origin.DATABASE, r"^primary:|cannot query the primary|(no connection|cannot connect) to the primary"),
+    (Origin.LINE, r"^line-full:"),
+    (Origin.SERVICE, r"no DRaaS server|the DRaaS server (has ended|was stopped|is stopped|does not report|failed)"),
+    (Origin.AGENT, r"the files agent \S+ is not connected"),
+)
+_ANY: Final = tuple(Origin)
+_STORES_OR_DATABASE: Final = (Origin.STORES, Origin.DATABASE)
+# What can explain a finding. The first match applies.
+_EXPLANATIONS: Final = (
+    (r"^(protection|guard|guard-not-acting|commit-wait):|^commit-wait/\S+ work goes on", _ANY),
+    (r"^store/|^store-room/.* is full|^store-key/|^loss-unknown: .*cannot read", (Origin.STORES,)),
+    (r"^files/\S+/failing: .*stores", (Origin.STORES, Origin.LINE)),
+    (r"^files/\S+/(lag|pending|starting|not-awaited):|^files/\S+/follows: files \S+ commits do not", _ANY),
+    (r"^files-agent/|^commit-wait/.*the files agent", (*_STORES_OR_DATABASE, Origin.SERVICE, Origin.AGENT)),
+    (r"^commit-wait/.*the DRaaS server (is not streaming|has not confirmed)", _ANY),
+    (r"^leader: .*(does not report|not reported|unknown whether|new epoch)", (*_STORES_OR_DATABASE, Origin.SERVICE)),
+    (r"^(snapshot: a snapshot is overdue|snapshot-pending:)", _STORES_OR_DATABASE),
+    (r"^line-slow:", (Origin.LINE,)),
+)
+# Of the findings that show one origin, these say the most.
+_BEST_WITNESSES: Final = ("stores", "spool", "store-room", "store", "primary", "leader", "files-agent", "commit-wait")
+_SHARED_SUBJECTS: Final = {"store-room": "store", "store-key": "store", "alerts-unreachable": "alerts"}
+
+
+def events_of(findings: Iterable[Finding]) -> tuple[Event, ...]:
+    """Group the faults by their cause. Each fault is in one event, and the events keep the order of the faults."""
+    faults = list(dict.fromkeys(each for each in findings if each.is_fault))
+    shown = {each: _origin_shown_by(each, faults) for each in faults}
+    origins = _root_origins(shown)
+    groups: dict[str, list[Finding]] = {}
+    for fault in faults:
+        own = shown[fault] if shown[fault] in origins else None
+        explaining = next((each for each in origins if each in _explanations(fault)), None)
+        groups.setdefault(own or explaining or subject_of(fault), []).append(fault)
+    return tuple(event for key, members in groups.items() for event in _events(key, members, shown))
+
+
+def cause_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Sort the faults: first the cause of each event, then all consequences."""
+    events = events_of(findings)
+    return (*(each.cause for each in events), *(fault for each in events for fault in each.consequences))
+
+
+def interrupts(finding: Finding) -> bool:
+    """Decide whether a finding says that new changes are not saved or not protected, or that this is unknown."""
+    return finding.severity.rank > Severity.WARNING.rank and _OF_COMMITS.fullmatch(finding.id) is not None
+
+
+def subject_of(finding: Finding) -> str:
+    """Name what a finding is about. Findings about one store, one disk or one change of the settings share a name."""
+    if ON_OWN_DISK in finding.text:
+        return "own-disk"
+    if finding.kind in {"settings-outdated", "clock"}:
+        return finding.kind
+    if finding.kind in _SHARED_SUBJECTS:
+        return _SHARED_SUBJECTS[finding.kind] + finding.id.removeprefix(finding.kind)
+    return finding.id
+
+
+def _origin_shown_by(fault: Finding, faults: Sequence[Finding]) -> Origin | None:
+    """Return the part that has failed according to this fault, if it names one."""
+    if _is_failed_store(fault):
+        failed = {each.id.partition("/")[2] for each in faults if _is_failed_store(each)}
+        return Origin.STORES if len(failed) >= QUORUM else None
+    if not interrupts(fault):
+        return None
+    return next((origin for origin, sign in _SIGNS if re.search(sign, _line(fault))), None)
+
+
+def _is_failed_store(fault: Finding) -> bool:
+    """Decide whether a fault says that one store takes no commits."""
+    if fault.kind == "store-room":
+        return " is full" in fault.text
+    return fault.kind == "store" and " is behind" not in fault.text
+
+
+def _root_origins(shown: dict[Finding, Origin | None]) -> list[Origin]:
+    """Return the failed parts, without those whose faults all follow from the failure of another."""
+    roots: list[Origin] = []
+    for origin in Origin:
+        witnesses = (fault for fault, each in shown.items() if each is origin)
+        if any(set(roots).isdisjoint(_explanations(each)) for each in witnesses):
+            roots.append(origin)
+    return roots
+
+
+def _explanations(fault: Finding) -> tuple[Origin, ...]:
+    """Return the parts whose failure would cause this fault."""
+    return next((origins for sign, origins in _EXPLANATIONS if re.search(sign, _line(fault))), ())
+
+
+def _events(key: str, members: Sequence[Finding], shown: dict[Finding, Origin | None]) -> list[Event]:
+    """Choose the cause among the faults of one origin or subject. Faults that only share an id stay apart."""
+    if not isinstance(key, Origin):
+        if all(each.id == key for each in members):
+            return [Event(each) for each in members]
+        cause = min(members, key=lambda each: (-each.severity.rank, each.id != key))
+        return [_event(cause, members)]
+    cause = min((each for each in members if shown[each] is key), key=_rank_as_witness)
+    return [replace(_event(cause, members), origin=key)]
+
+
+def _event(cause: Finding, members: Sequence[Finding]) -> Event:
+    """Make all other members the consequences of ``cause``."""
+    return Event(cause, tuple(each for each in members if each is not cause))
+
+
+def _rank_as_witness(fault: Finding) -> tuple[bool, int]:
+    """Sort first what was measured as critical, and then what says the most."""
+    place = _BEST_WITNESSES.index(fault.kind) if fault.kind in _BEST_WITNESSES else len(_BEST_WITNESSES)
+    is_summary = fault.kind in {"protection", "guard"}
+    return is_summary or fault.severity is not Severity.CRITICAL, place
+
+
+def _line(fault: Finding) -> str:
+    """Return the text in which the rules search."""
+    return f"{fault.id}: {fault.text}"
