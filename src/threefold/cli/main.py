@@ -19,13 +19,16 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from importlib import import_module
 from inspect import Signature, iscoroutinefunction
+from pathlib import Path
 from pkgutil import resolve_name
 from typing import Annotated, Any, ClassVar, Final
 
 import typer
 
 from threefold.assembly.bootstrap.crm_plugin import installed_crm, required_crm
+from threefold.cli.shared.find_settings import NAME
 from threefold.cli.shared.help import VerbCommand, VerbGroup
+from threefold.cli.shared.invocation import invocation, use_settings, with_sudo_hint
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
@@ -33,11 +36,27 @@ from threefold.kernel.report import log_event
 
 _EPILOG: Final = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold {verb}"
 
+# The help lists these verbs first, each in one line that needs no knowledge of Threefold.
+_EVERYDAY: Final = {
+    "init": "Set up the protection of your database and its files.",
+    "up": "Start the protection.",
+    "status": "See whether you are protected, and what to do.",
+    "check": "Test the set-up: database, files, stores and keys.",
+    "console": "Show the protection in a browser.",
+    "alerts": "Test that alerts reach you.",
+    "drill": "Practise a recovery on a copy, and get a report.",
+    "list": "See the moments that you can go back to.",
+    "records": "Undo a wrong change, or bring back deleted records.",
+    "files": "Find and bring back single files.",
+    "recover": "Bring back the database and its files after a loss.",
+    "down": "Stop the protection.",
+}
 _HEADINGS: Final = {
-    "Begin": "demo init up console down",
-    "Every day": "check protect files guard status snapshot prune drill cost sentinel service upgrade alerts source "
-    "keys storage store crm",
-    "Disaster": "plan calls records list failover failback catch-up standby recover verify eject",
+    "Everyday commands": " ".join(_EVERYDAY),
+    "Maintenance": "snapshot verify prune store keys service upgrade cost eject",
+    "Second site and disaster plan": "standby sentinel failover failback catch-up plan calls",
+    "Single servers": "protect guard storage source",
+    "The included CRM": "demo crm",
 }
 _VERBS: Final = {verb: heading for heading, verbs in _HEADINGS.items() for verb in verbs.split()}
 _VERBS_OF_THE_CRM: Final = frozenset({"crm", "demo"})
@@ -67,11 +86,19 @@ class _MailStays(Unavailable):
     exit_code: ClassVar[int] = 75
 
 
+class _Threefold(VerbGroup):
+    """The command itself."""
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        """Order the verbs as `_HEADINGS` does. typer would put those with subcommands last."""
+        return sorted(super().list_commands(ctx), key=list(_VERBS).index)
+
+
 def make_app(verb: str = "") -> typer.Typer:
     """The command, with all verbs. With ``verb``, it has only that one, and starts faster."""
     app = typer.Typer(
         name="threefold",
-        cls=VerbGroup,
+        cls=_Threefold,
         help="Disaster recovery for PostgreSQL: every committed change is on two of three independent object stores "
         "before the commit is confirmed.",
         epilog=_EPILOG.format(verb="demo" if installed_crm() else "init --help"),
@@ -82,13 +109,14 @@ def make_app(verb: str = "") -> typer.Typer:
     )
     app.callback(invoke_without_command=True)(_root)
     for name in [verb] if verb else [each for each in _VERBS if installed_crm() or each not in _VERBS_OF_THE_CRM]:
+        listing: dict[str, Any] = {"rich_help_panel": _VERBS[name], "short_help": _EVERYDAY.get(name)}
         if name in _GROUPS:
             group = typer.Typer(no_args_is_help=True)
             for subcommand, options in commands_of(name).items():
                 group.command(subcommand, cls=VerbCommand)(_callback(options))
-            app.add_typer(group, name=name, cls=VerbGroup, rich_help_panel=_VERBS[name], help=_GROUPS[name])
+            app.add_typer(group, name=name, cls=VerbGroup, help=_GROUPS[name], **listing)
         else:
-            app.command(name, cls=VerbCommand, rich_help_panel=_VERBS[name])(_callback(commands_of(name)[name]))
+            app.command(name, cls=VerbCommand, **listing)(_callback(commands_of(name)[name]))
     return app
 
 
@@ -118,6 +146,10 @@ def _callback(options: type[Options]) -> Callable[..., None]:
 
     def command(**values: Any) -> None:
         given = options(**values)
+        if values.get("config") and not values.get("all_systems"):
+            use_settings(values["config"], values.get("system"))
+        elif values.get("folder"):
+            use_settings(Path(values["folder"], NAME))
         function = _import_work(options.work)
         if options.work.split(".")[2] in _READERS_OF_COPIES and iscoroutinefunction(function):
             function = partial(_import_work("threefold.cli.store.hidden_objects:watching_for_hidden_objects"), function)
@@ -169,7 +201,7 @@ def run() -> None:
     verb = next((each for each in arguments if not each.startswith("-")), "")
     # The options before the verb, such as --help, are those of the whole command.
     only = verb in _VERBS and set(arguments[: arguments.index(verb)]) <= {"--debug"}
-    with log_mode(arguments):
+    with log_mode(arguments), invocation(for_person=not LOG_MODE.get() and "--json" not in arguments):
         sys.exit(_run(verb if only else "", debug=debug))
 
 
@@ -188,9 +220,8 @@ def _run(verb: str, *, debug: bool) -> int:
     except _Usage as error:
         return _usage(error)
     except Exception as error:  # noqa: BLE001 - reported
-        hint = "run the command again with THREEFOLD_DEBUG=1, and report the traceback"
-        unexpected = ThreefoldError(f"unexpected error: {type(error).__name__}: {error}", hint=hint)
-        return _fail(unexpected, with_traceback=debug or LOG_MODE.get())  # a server's failure may not be repeatable
+        # A server's failure may not be repeatable.
+        return _fail(_unexpected(error), with_traceback=debug or LOG_MODE.get())
     if code == _INTERRUPTED:  # typer returns this code for Ctrl-C during a command
         text = "interrupted: run the same command again to continue" if verb == "recover" else "interrupted"
         if LOG_MODE.get():
@@ -200,13 +231,20 @@ def _run(verb: str, *, debug: bool) -> int:
     return code if isinstance(code, int) else 0
 
 
+def _unexpected(error: Exception) -> ThreefoldError:
+    if isinstance(error, PermissionError) and error.filename:
+        return ThreefoldError(f"cannot use {error.filename}: permission denied", hint="check its owner and mode")
+    hint = "run the command again with THREEFOLD_DEBUG=1, and report the traceback"
+    return ThreefoldError(f"unexpected error: {type(error).__name__}: {error}", hint=hint)
+
+
 def _fail(error: ThreefoldError, *, with_traceback: bool = False) -> int:
     """Print the error, and return its exit code. The traceback is that of the exception being handled."""
     if with_traceback and LOG_MODE.get():
         log_event("uncaught exception", level="error", exc_info=True)
     elif with_traceback:
         traceback.print_exc()
-    Options(as_json="--json" in sys.argv[1:]).output.error(error)
+    Options(as_json="--json" in sys.argv[1:]).output.error(with_sudo_hint(error, sys.argv[1:]))
     return error.exit_code
 
 

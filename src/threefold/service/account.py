@@ -12,15 +12,13 @@ import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final
 
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.user_shell import SYSTEM_PATH
 from threefold.kernel.variables_file import read_variables
 from threefold.postgres.binaries import Account
 from threefold.service.roles import Role
 from threefold.service.units import Runtime, Service
-
-SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def find_account(name: str) -> Account | None:

@@ -23,8 +23,9 @@ from threefold.assembly.settings.sections import Settings
 from threefold.kernel import secret_file
 from threefold.kernel.atomic_file import Owner, replace_file
 from threefold.kernel.errors import BadInput
+from threefold.kernel.user_shell import SYSTEM_PATH
 from threefold.kernel.variables_file import without_variables
-from threefold.service.account import SYSTEM_PATH, find_account
+from threefold.service.account import find_account
 from threefold.service.system_settings import SystemSettings, is_override, read_folder
 from threefold.service.take_over import up_runs
 from threefold.storage.stores.environment import GOOGLE_KEY_FILES, IDENTITY

@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import BadInput
+from threefold.kernel.user_shell import program_for_sudo
 
 
 def as_root(arguments: Sequence[str]) -> list[str]:
@@ -34,8 +35,8 @@ def become_root() -> None:
 
 def command_as_root(arguments: Sequence[str]) -> str:
     """The command that a person types to run `threefold ARGUMENTS` as root. A service's user has no sudo of its own."""
-    words = ["threefold"] if os.geteuid() == 0 else ["sudo", *python_command("threefold", flags=["-P"])]
-    return shlex.join([*words, *arguments])
+    program = "threefold" if os.geteuid() == 0 else f"sudo {program_for_sudo()}"
+    return f"{program} {shlex.join(arguments)}"
 
 
 def is_in_foreground() -> bool:

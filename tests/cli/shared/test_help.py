@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 from pkgutil import resolve_name
@@ -29,7 +30,8 @@ sys.stderr.write(" ".join(sys.modules))
 """
 _LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "pydantic", "rich", "structlog"}
 _LIGHT = re.compile(
-    r"threefold\.(kernel(\.(errors|report|version))?|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|log_mode))?)"
+    r"threefold\.(kernel(\.(errors|report|version|hints|installation|user_shell))?"
+    r"|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|invocation|log_mode))?)"
     r"|threefold\.assembly(\.bootstrap(\.crm_plugin)?)?|threefold_crm(\.plugin|\.commands(\.\w+(\.options)?)?)?"
 )
 
@@ -66,6 +68,24 @@ def test_help_pages_contain_every_text_and_fit_the_width(
             assert found or all(word in words for word in wanted), (path, text)
         long = [line for line in page.splitlines() if len(re.sub(r"\x1b\[\d*m", "", line)) > columns]
         assert long == [], path
+
+
+def test_a_dozen_everyday_commands_fit_on_the_first_screen(everything: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    screen = "\n".join(pages(everything)["threefold"].splitlines()[:24])
+    heading, *rows = screen.split("\n\n")[2].splitlines()
+    assert "Everyday commands" in heading
+    assert len(rows) == 12
+    assert [row.split()[0] for row in rows[:3]] == ["init", "up", "status"]
+
+
+def test_a_wrapped_example_has_the_same_arguments(everything: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def examples(columns: int) -> list[list[str]]:
+        monkeypatch.setenv("COLUMNS", str(columns))
+        blocks = re.findall(r"Examples?:.*\n((?:.+\n)+)", "\n".join(pages(everything).values()))
+        return [shlex.split(block.replace("\\\n", "")) for block in blocks]
+
+    assert examples(40) == examples(100) != []
 
 
 def test_help_pages_show_settings_sections_with_brackets(everything: Any) -> None:
@@ -122,7 +142,7 @@ def test_no_help_imports_work(everything: Any) -> None:
 
 @pytest.mark.parametrize(
     ("typed", "offered"),
-    [("rec", "recover records"), ("crm ver", "verify-log"), ("recover --to latest --sy", "--system")],
+    [("rec", "records recover"), ("crm ver", "verify-log"), ("recover --to latest --sy", "--system")],
 )
 def test_the_shell_completes_without_importing_work(typed: str, offered: str) -> None:
     line = {"COMP_WORDS": f"threefold {typed}", "COMP_CWORD": str(len(typed.split()))}

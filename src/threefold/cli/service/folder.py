@@ -15,6 +15,7 @@ from threefold.cli.service.options import InstallOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.existing_database import configured_primary
 from threefold.cli.shared.find_settings import NAME, system_files
+from threefold.cli.shared.invocation import use_settings
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.service.folder_services import user_for
 from threefold.service.roles import Role
@@ -51,6 +52,7 @@ def folder_named(text: str) -> Path | str:
 
 def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -> None:
     """Install the systemd services for a folder of `threefold init`. Raises BadInput or Refused."""
+    use_settings(folder / NAME)
     if not (given.dry_run or given.unit_dir or os.geteuid() == 0):
         with suppress(ThreefoldError):  # root reports it, or has the missing right
             _with_shell_variables(folder, given)  # sudo does not pass them on

@@ -20,6 +20,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.user_shell import calling_shell
 from threefold.kernel.words import plural
 from threefold.service.install import remove_units, restart_in_turn
 from threefold.service.roles import Role, is_bridge, parse_roles
@@ -55,8 +56,17 @@ def install(given: InstallOptions) -> None:
     check = f"threefold status {selection}" if protects else "threefold service list"
     variables = sorted({str(path) for each in services for path in each.environment_files if path.exists()})
     if protects and len(variables) == 1:
-        check = f"set -a; . {shlex.quote(variables[0])}; {check}"
+        check = _with_variables(variables[0], f"status {selection}")
     install_services(services, given, check=check, of_up=of_up)
+
+
+def _with_variables(file: str, arguments: str) -> str:
+    """Spell a command that needs the variables in ``file``. sudo would drop them, so its own shell reads the file."""
+    shell = calling_shell()
+    read = f"set -a; . {shlex.quote(file)}"
+    if not shell.sudo:
+        return f"{read}; threefold {arguments}"
+    return shell.sudo + shlex.join(["sh", "-c", f"{read}; exec {shell.program} {arguments}"])
 
 
 def install_storage(given: InstallStorageOptions) -> None:

@@ -19,6 +19,7 @@ _MAX_WIDTH: Final = 100
 _MIN_WIDTH: Final = 40
 _INDENT: Final = 2
 _MARKUP: Final = re.compile(r"\[/?(?:bold)?\]")  # [bold], [/bold], [/]
+_QUOTED: Final = re.compile(r"""'[^']*'|"[^"]*\"""")
 _EXAMPLES: Final = re.compile(r"(Examples?:)\s*(.*)", re.DOTALL)
 
 
@@ -56,17 +57,18 @@ def _help(command: Any, ctx: Any) -> Iterator[str]:
     usage = f"{ctx.command_path} {' '.join(command.collect_usage_pieces(ctx))}"
     yield from _wrap(f"Usage: {usage}", width, hanging=len("Usage: "))
     yield from _description(command.help or "", width)
+    if isinstance(command, TyperGroup):
+        panels: dict[str, list[tuple[str, str]]] = {}
+        for name in command.list_commands(ctx):
+            each = command.commands[name]
+            if not each.hidden:
+                panel = getattr(each, "rich_help_panel", None) or "Commands"
+                panels.setdefault(panel, []).append((name, each.short_help or summary(each.help or "")))
+        for title, rows in panels.items():
+            yield from _section(title, rows, width)
     records = [(each.param_type_name, each.get_help_record(ctx)) for each in command.get_params(ctx)]
     for title, kind in (("Arguments", "argument"), ("Options", "option")):
         yield from _section(title, [record for name, record in records if name == kind and record], width)
-    if isinstance(command, TyperGroup):
-        panels: dict[str, list[tuple[str, str]]] = {}
-        for name, each in command.commands.items():
-            if not each.hidden:
-                panel = getattr(each, "rich_help_panel", None) or "Commands"
-                panels.setdefault(panel, []).append((name, summary(each.help or "")))
-        for title, rows in panels.items():
-            yield from _section(title, rows, width)
     if command.epilog:
         yield ""
         yield from _wrap(plain(command.epilog), width)
@@ -111,7 +113,9 @@ def _wrap(text: str, width: int, *, hanging: int = 0) -> list[str]:
 
 def _shell_command(text: str, width: int) -> Iterable[str]:
     """Wrap a command with a backslash at each line end, so that it can be pasted into a shell."""
-    lines = _wrap(text, width - _INDENT - len(" \\"), hanging=4)
+    # Inside quotes, the backslash and the indentation would become part of the value.
+    unbroken = _QUOTED.sub(lambda quoted: quoted[0].replace(" ", "\0"), text)
+    lines = [line.replace("\0", " ") for line in _wrap(unbroken, width - _INDENT - len(" \\"), hanging=4)]
     return [f"{'':{_INDENT}}{line}" for line in " \\\n".join(lines).splitlines()]
 
 

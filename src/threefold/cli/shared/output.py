@@ -23,6 +23,7 @@ from typing import Any, Final
 from rich.console import Console, RenderableType
 from rich.text import Text
 
+from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
 from threefold.cli.shared.progress import BarProgress, JsonProgress
 from threefold.kernel.errors import ThreefoldError
@@ -40,6 +41,11 @@ STARTER: Final[ContextVar[Callable[[], str]]] = ContextVar("starter", default=st
 
 
 def for_user(text: str) -> str:
+    """Adapt the commands in a message, so that they work as this user types them. Call it before wrapping the text."""
+    return for_shell(_naming_starter(text))
+
+
+def _naming_starter(text: str) -> str:
     """Name `threefold up` or the service where a message tells its user to start or restart the DRaaS server."""
     if _PROTECT not in text or re.search(r"`(threefold )?up`", text):
         return text

@@ -1,0 +1,119 @@
+"""Completes the commands in a message, so that they work as typed in the reader's shell. Pure.
+
+Messages spell a command as root would type it in the folder of the settings: ``threefold check``. For another reader,
+`as_typed` makes that ``sudo threefold check --config /srv/dr/threefold.toml``. user_shell.py describes the reader.
+
+A command is recognized in backticks, at the start of a line, after a colon, and after words such as "run" and "see".
+A name in a sentence stays as it is: "`threefold up` is not running".
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+# tests/cli/shared/test_hints.py compares these four with the command line's definition.
+_TAKES_SETTINGS: Final = (
+    "console|check|protect|guard|status|snapshot|prune|cost|sentinel|list|failover|failback|catch-up|standby|recover"
+    "|verify|eject|alerts test|service install-database"
+    "|(?:files|drill|upgrade|source|keys|store|crm|plan|calls|records) [a-z][a-z-]+"
+)
+_TAKES_FOLDER: Final = "up|down"
+_TAKES_SYSTEM: Final = "service (?:install|restart|uninstall)"
+_TAKES_NEITHER: Final = "demo|init|(?:service|alerts|storage) [a-z][a-z-]+"
+
+_WORD: Final = r"""(?:'[^'\n]*'|"[^"\n]*"|[^\s`'"();,.:#&|\[]|[,.:](?=[^\s)\[]))+"""
+_COMMAND: Final = (
+    rf"(?<![\w/.-])threefold (?P<verb>{_TAKES_SETTINGS}|{_TAKES_FOLDER}|{_TAKES_SYSTEM}|{_TAKES_NEITHER})(?![\w-])"
+    rf"(?P<rest>(?: (?!threefold ){_WORD})*)"
+)
+_INVITATION: Final = r"(?:^ *|[:;] |  |&& |\b(?:[Rr]un|[Ss]ee|[Uu]se|[Tt]ry|[Tt]hen|(?:[Ss]|[Rr]es)tart|with|or) )"
+_BEFORE_COMMAND: Final = rf"(?:{_INVITATION}|[`(]|\[[a-z /]+\] ?|^ *(?:\d+\.|[-→]) )$"
+# Text that is not for this shell: a line of Patroni's settings or of a Containerfile, and a command in a container.
+_ELSEWHERE: Final = r"pre_promote: $|\bRUN |\b(?:docker|podman|kubectl) [^`;,]*$"
+# Without arguments, these usually name a process or an earlier step.
+_NAMES: Final = (
+    r"up|init|protect|guard|standby|sentinel|recover|service install|(?:files|source) run|\w+ (?:serve|watch)"
+)
+_NEEDS_ROOT: Final = (
+    r"systemctl (?:start|stop|restart|reload|enable|disable|edit|unmask|daemon-reload)\b(?! failed)|journalctl -"
+    r"|(?:apt|apt-get|dnf|zypper) (?:install|update|remove)\b|chown |pg_(?:ctl|drop|create|upgrade)cluster [\d-]"
+    r"|locale-gen\b|/usr/share/postgresql-common/pgdg/"
+)
+_USES_FILES: Final = r"chmod [0-7ugoa]|mv [-/']|rm [-/']|mkdir [-/']|ls -l"
+
+
+@dataclass(frozen=True, slots=True)
+class Shell:
+    """What a reader has to add to a command. The defaults add nothing. All values are quoted for the shell."""
+
+    program: str = "threefold"
+    sudo: str = ""  # the prefix that gives access to Threefold's files, such as "sudo " or "sudo -u postgres "
+    is_root: bool = True
+    settings: str = ""  # the option that selects the settings, if a command would not find them
+    folder: str = ""  # the same for the commands that take the folder
+    system: str = ""  # the folder or the name, for the commands that always need one
+
+
+def as_typed(text: str, shell: Shell) -> str:
+    """Return ``text`` with each command completed for ``shell``. A second call changes nothing."""
+    if shell == Shell():
+        return text
+    text = re.sub(_COMMAND, partial(_completed, shell), text)
+    text = re.sub(_USES_FILES, partial(_prefixed, shell.sudo), text)
+    if shell.is_root:
+        return text
+    text = re.sub(_NEEDS_ROOT, partial(_prefixed, "sudo "), text)
+    # The shell opens the file of a redirection before sudo runs.
+    return re.sub(r"(\bsudo .*) >> /etc/", r"\1 | sudo tee -a /etc/", text)
+
+
+def commands_in(text: str) -> Iterator[str]:
+    """Yield the commands of Threefold that ``text`` proposes. Without backticks, words of the sentence may follow."""
+    return (found[0] for found in re.finditer(_COMMAND, text) if _is_proposed(found))
+
+
+def _line_before(found: re.Match[str]) -> str:
+    return found.string[: found.start()].rpartition("\n")[2]
+
+
+def _begins_command(found: re.Match[str]) -> bool:
+    before = _line_before(found)
+    return bool(re.search(_BEFORE_COMMAND, before)) and not re.search(_ELSEWHERE, before)
+
+
+def _is_proposed(found: re.Match[str]) -> bool:
+    """Decide whether the reader is meant to type this command, or the sentence only names it."""
+    before = _line_before(found)
+    if not _begins_command(found) or re.search(r"\b(?:of|by|that) `$", before):
+        return False
+    if found["rest"] or not before.endswith("`") or not re.fullmatch(_NAMES, found["verb"]):
+        return True
+    return bool(re.search(rf"{_INVITATION}(?<=\w )`$", before))
+
+
+def _prefixed(prefix: str, found: re.Match[str]) -> str:
+    return prefix + found[0] if _begins_command(found) else found[0]
+
+
+def _completed(shell: Shell, found: re.Match[str]) -> str:
+    verb, rest = found["verb"], found["rest"]
+    if not _is_proposed(found) or "--help" in rest.split():
+        return found[0]
+    start = f"{shell.sudo}{shell.program} {verb}"
+    if re.search(r" (?:--config|-c|--system|--all|--from-stores)(?![\w-])", rest):
+        return start + rest
+    lacks_argument = not rest or rest.startswith(" -")
+    for verbs, argument in ((_TAKES_FOLDER, shell.folder), (_TAKES_SYSTEM, shell.system)):
+        if argument and lacks_argument and re.fullmatch(verbs, verb):
+            return f"{start} {argument}{rest}"
+    if not shell.settings or not re.fullmatch(_TAKES_SETTINGS, verb):
+        return start + rest
+    # A plain word may belong to the sentence. The place after the verb is right in any case.
+    may_be_sentence = re.search(r" [a-z]+(?: |$)", rest) and not _line_before(found).endswith("`")
+    if may_be_sentence or {"--", "\\"} & set(rest.split()):
+        return f"{start} {shell.settings}{rest}"
+    return f"{start}{rest} {shell.settings}"
