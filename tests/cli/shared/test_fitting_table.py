@@ -5,7 +5,9 @@ import io
 import pytest
 from rich.console import Console
 
-from threefold.cli.shared.words import table
+from tests.support.plain_output import assert_plain
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.words import facts_table, table
 
 TAKEN = "2026-12-21 13:57:22 UTC"
 RANGE = "0/2000028 (timeline 1)"
@@ -26,3 +28,13 @@ def test_a_narrow_terminal_gets_fewer_columns_with_complete_cells(width, shows_r
     assert (RANGE in text) is shows_range
     assert ("a wider terminal also shows: from" in text) is not shows_range
     assert "…" not in text
+
+
+@pytest.mark.parametrize("width", [40, 80])
+def test_a_table_that_is_still_too_wide_breaks_between_words(width, capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", str(width))
+    cell = "cannot read /srv/disaster-recovery/of-the-company/threefold.toml because its folder is private"
+    for rows in (table("store", "state"), facts_table()):
+        rows.add_row("S1", cell)
+        Output().result({}, rows)
+        assert_plain(capsys.readouterr().out, whole=cell.split())

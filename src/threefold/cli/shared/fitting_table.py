@@ -1,11 +1,12 @@
-"""A table that fits narrow terminals, because it hides the least important columns."""
+"""A table that fits narrow terminals, because it hides the least important columns, and never cuts a word."""
 
 from __future__ import annotations
 
 from copy import copy
+from dataclasses import replace
 from typing import Final
 
-from rich.console import Console, ConsoleOptions, RenderResult
+from rich.console import Console, ConsoleOptions, RenderableType, RenderResult
 from rich.measure import Measurement
 from rich.table import Table
 
@@ -21,8 +22,12 @@ class FittingTable(Table):
     spare: tuple[str, ...] = ()
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        width = Measurement.get(console, options.update(max_width=_ANY_WIDTH), self).maximum
-        shown = self._without_spare() if self.spare and width > options.max_width else self
+        shown: Table = self
+        if self.spare and _measure(console, shown).maximum > options.max_width:
+            shown = self._without_spare()
+        if (excess := _measure(console, shown).maximum - options.max_width) > 0:
+            shown = _narrowed(console, shown, excess)
+            options = options.update(width=_ANY_WIDTH)  # Rich would cut the words that still do not fit
         yield from Table.__rich_console__(shown, console, options)
 
     def _without_spare(self) -> Table:
@@ -36,3 +41,22 @@ class FittingTable(Table):
         narrow.caption = f"a wider terminal also shows: {', '.join(self.spare)}"
         narrow.caption_justify = "left"
         return narrow
+
+
+def _narrowed(console: Console, table: Table, excess: int) -> Table:
+    """Take up to ``excess`` characters from the widest columns. Each stays as wide as its longest word."""
+    cells = [[_measure(console, cell) for cell in (column.header, *column.cells)] for column in table.columns]
+    widths = [max(cell.maximum for cell in column) for column in cells]
+    longest_words = [max(cell.minimum for cell in column) for column in cells]
+    for _ in range(excess):
+        if reducible := [index for index, width in enumerate(widths) if width > longest_words[index]]:
+            widths[max(reducible, key=widths.__getitem__)] -= 1
+    narrow = copy(table)
+    narrow.columns = [
+        replace(column, width=width, no_wrap=False) for column, width in zip(table.columns, widths, strict=True)
+    ]
+    return narrow
+
+
+def _measure(console: Console, part: RenderableType) -> Measurement:
+    return Measurement.get(console, console.options.update(width=_ANY_WIDTH), part)

@@ -50,6 +50,7 @@ HomeFolder = Annotated[
     ),
 ]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would be done, and change nothing.")]
+Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Also print the technical details.")]
 Reason = Annotated[str, typer.Option(help="The reason, which is recorded in the journal.", metavar="TEXT")]
 AcceptLoss = Annotated[
     bool,
@@ -96,6 +97,7 @@ class Options:
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only the result, warnings and errors.")] = False
 
     work = ""
+    verbose = False  # a command that has details declares ``verbose: Verbose = False``
 
     def __init_subclass__(cls, work: str = "") -> None:
         cls.work = work and f"{cls.__module__.rpartition('.')[0]}.{work}"
@@ -117,7 +119,7 @@ class Options:
     def output(self) -> "Output":
         from threefold.cli.shared.output import Output
 
-        return Output(self.as_json, self.quiet)
+        return Output(self.as_json, self.quiet, verbose=self.verbose)
 
 
 class SystemOptions(Options):

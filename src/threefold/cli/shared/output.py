@@ -4,7 +4,9 @@ Only the styles in `_STYLES` are markup. Other square brackets, for example in a
 
 With ``--json``, stdout holds only JSON lines, each with a ``type``: ``progress`` and ``note`` during long work, and
 finally one ``result`` or ``error``. With ``--quiet``, only the result, warnings and errors are printed.
-In log mode (shared/log_mode.py), the text for people becomes log lines.
+Details need ``--verbose``. In log mode (shared/log_mode.py), the text for people becomes log lines.
+
+Messages and reports are wrapped (shared/wrapping.py) on a terminal, or if COLUMNS names a terminal's width.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from rich.text import Text
 from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
 from threefold.cli.shared.progress import BarProgress, JsonProgress
+from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.json_value import json_value
 from threefold.kernel.progress import NoProgress, Progress
@@ -72,6 +75,7 @@ class Output:
     as_json: bool = False
     quiet: bool = False
     as_log: bool = field(default_factory=LOG_MODE.get)
+    verbose: bool = False
 
     @property
     def may_show_secrets(self) -> bool:
@@ -82,20 +86,20 @@ class Output:
         return not is_log and (sys.stdout.isatty() or self.as_json)
 
     def result(self, facts: Mapping[str, Any], *human: RenderableType) -> None:
-        """Print the result: ``facts`` with ``--json``, otherwise ``human``."""
+        """Print the result: ``facts`` with ``--json``, otherwise ``human``. Lines stay whole, as those of a file."""
+        self._result(facts, human, wraps=False)
+
+    def report(self, facts: Mapping[str, Any], *human: RenderableType) -> None:
+        """Print a result that consists of sentences and commands, wrapped to the terminal's width."""
+        self._result(facts, human, wraps=True)
+
+    def _result(self, facts: Mapping[str, Any], human: Iterable[RenderableType], *, wraps: bool) -> None:
         if self.as_json:
             self.line("result", facts)
-            return
-        if stdout_is_log():
+        elif stdout_is_log():
             _log_result(human)
-            return
-        # Output to a pipe or file has no terminal width: without COLUMNS, use one that fits every table.
-        console = Terminal(width=None if sys.stdout.isatty() or os.environ.get("COLUMNS", "").isdecimal() else _WIDE)
-        with console.capture() as captured:
-            for part in (for_user(each) if isinstance(each, str) else each for each in human):
-                console.print(part, soft_wrap=getattr(part, "soft_wrap", isinstance(part, str)))
-        sys.stdout.write(_PADDING.sub("", captured.get()))
-        sys.stdout.flush()
+        else:
+            _print(*(for_user(each) if isinstance(each, str) else each for each in human), stderr=False, wraps=wraps)
 
     def line(self, kind: str, facts: Mapping[str, Any]) -> None:
         sys.stdout.write(json.dumps(json_value({"type": kind, **facts})) + "\n")
@@ -109,7 +113,12 @@ class Output:
         elif self.as_log and not self.quiet:
             log_event(text, level="info")
         elif not self.quiet:
-            Terminal(stderr=True).print(text, markup=False, soft_wrap=True)
+            _print(Text(text))
+
+    def detail(self, text: str) -> None:
+        """Print a note that a person sees only with ``--verbose``. JSON and a log always have it."""
+        if self.verbose or self.as_json or self.as_log:
+            self.note(text)
 
     def warn(self, text: str) -> None:
         text = for_user(text)
@@ -118,7 +127,7 @@ class Output:
         elif self.as_log:
             log_event(text, level="warning")
         else:
-            Terminal(stderr=True).print(f"[yellow]warning:[/] {text}", soft_wrap=True)
+            _print(f"[yellow]warning:[/] {text}")
 
     def error(self, error: ThreefoldError) -> None:
         hint = error.hint and for_user(error.hint)
@@ -129,12 +138,9 @@ class Output:
         if self.as_log:
             log_event(error.message, level="error", hint=hint, kind=error.kind, exit_code=error.exit_code)
             return
-        console = Terminal(stderr=True, soft_wrap=True)
-        console.print("[bold red]error:[/] ", end="")
-        console.print(error.message, markup=False)
+        _print(Text.assemble(("error:", "bold red"), " ", error.message))
         if hint:
-            console.print("[bold]hint:[/] ", end="")
-            console.print(hint, markup=False)
+            _print(Text.assemble(("hint:", "bold"), " ", hint))
 
     @contextmanager
     def progress(self) -> Iterator[Progress]:
@@ -163,6 +169,24 @@ class PlainNotes(NoProgress):
 
     def note(self, text: str) -> None:
         self._output.note(text)
+
+
+def _print(*parts: RenderableType, stderr: bool = True, wraps: bool = True) -> None:
+    """Write text and tables in one piece. A pipe without COLUMNS gets whole lines, and room for every table."""
+    console = Terminal(stderr=stderr)
+    stream = console.file
+    if not (stream.isatty() or os.environ.get("COLUMNS", "").isdecimal()):
+        console.width = _WIDE
+    is_narrow = stream.isatty() or console.width < _WIDE
+    printed = []
+    for part in parts:
+        is_text = isinstance(part, str) or (wraps and isinstance(part, Text))
+        with console.capture() as captured:
+            console.print(part, soft_wrap=getattr(part, "soft_wrap", is_text), crop=False)
+        text = _PADDING.sub("", captured.get())
+        printed.append(wrap(text, console.width) if wraps and is_text and is_narrow else text)
+    stream.write("".join(printed))
+    stream.flush()
 
 
 def _log_result(parts: Iterable[RenderableType]) -> None:

@@ -25,6 +25,7 @@ from rich.progress import (
 from rich.progress import Progress as Bars
 from rich.text import Text
 
+from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.clock import Clock, SystemClock
 
 _LINES_EVERY_S = 0.5
@@ -62,7 +63,7 @@ class BarProgress:
             self._bars.advance(self._task, amount)
 
     def note(self, text: str) -> None:
-        self._console.print(f"  {text}", markup=False)
+        self._console.print(wrap(f"  {text}", self._console.width), markup=False, soft_wrap=True)
 
     def close(self, *, failed: bool = False) -> None:
         """Complete the bar of the current step or mark it as failed, and leave its line on the screen."""

@@ -12,7 +12,7 @@ __all__ = ["facts_table", "moment", "table"]
 
 
 def table(*headers: str, title: str = "", spare: tuple[str, ...] = ()) -> Table:
-    """A table in the common style, without line breaks in cells. ``spare``: columns that narrow terminals omit."""
+    """A table in the common style. ``spare``: columns that narrow terminals omit."""
     made = FittingTable(
         box=box.SIMPLE_HEAD, pad_edge=False, title=title or None, title_justify="left", title_style="bold"
     )
@@ -24,7 +24,7 @@ def table(*headers: str, title: str = "", spare: tuple[str, ...] = ()) -> Table:
 
 def facts_table(title: str = "") -> Table:
     """A table of names and values, without a frame."""
-    made = Table(box=None, show_header=False, pad_edge=False, title=title or None, title_justify="left")
+    made = FittingTable(box=None, show_header=False, pad_edge=False, title=title or None, title_justify="left")
     made.title_style = "bold"
     made.add_column(no_wrap=True, style="dim")
     made.add_column()
