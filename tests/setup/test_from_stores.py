@@ -37,9 +37,11 @@ from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.object_keys import FORMAT, announcement_key, epoch_key
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import Unknown
+from threefold.storage.vault.server_record import ServerRecord, Setting
 from threefold.workflows.disaster.find_systems import Search
-from threefold.workflows.disaster.recovery_sheet import ServerFacts, has_sheet, write_sheet
+from threefold.workflows.disaster.recovery_sheet import has_sheet, write_sheet
 from threefold.workflows.disaster.stored_settings import StoredSettings
+from threefold.workflows.sheet.server import ServerFacts
 
 KEYS = {"access_key_id": "env:THREEFOLD_PASSPHRASE", "secret_access_key": "file:keys/master.key"}
 STORES = [{"name": name, "url": "s3://dr/t", "endpoint": f"https://{name}.invalid", **KEYS} for name in "abc"]
@@ -221,7 +223,8 @@ def test_a_recovery_replaces_a_fail_over_that_is_newer_than_its_folder(tmp_path:
 def test_the_sheet_has_no_secret_and_its_stores_can_be_typed(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.delenv("THREEFOLD_IMAGE", raising=False)
     settings, _ = _folder(tmp_path, _reading())
-    page = write_sheet(settings, ServerFacts(listens_everywhere=True), SystemClock().now()).read_text()
+    facts = ServerFacts(record=ServerRecord(settings=[Setting("listen_addresses", "*")]))
+    page = write_sheet(settings, facts, SystemClock().now()).read_text()
     assert not any(each in page for each in ("key-1", "secret-1", settings.secret("file:secrets/threefold.password")))
     other = settings.model_copy(update={"system": settings.system.model_copy(update={"name": "sho"})})
     assert (has_sheet(settings), has_sheet(other)) == (True, False)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
-from threefold.assembly.settings.sections import load
+from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.stores import (
@@ -44,13 +44,12 @@ from threefold.setup.init_database.stores import Bucket, Disk, stores_of
 from threefold.setup.init_database.trial import Trial, run_trial
 from threefold.setup.unattended import Unattended, completed
 from threefold.workflows.disaster.recovery_sheet import (
-    COMPOSE_UP,
     IN_COMPOSE_HOWTO,
-    ServerFacts,
     facts_of_primary,
-    in_image,
     write_sheet,
 )
+from threefold.workflows.sheet.machine import compose_up, in_image
+from threefold.workflows.sheet.server import ServerFacts
 
 _EVIDENCE: Final = {"run": "the preset is tested with it", "read": "the preset was read from its source, not run"}
 _SYSTEM_EXISTS: Final = (
@@ -95,7 +94,10 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     if own_passphrase is None:
         facts["passphrase"] = passphrase
         human += [f"Recovery passphrase:  [bold]{passphrase}[/]", "", "It is shown only once."]
-    steps = [*map(escape, correction_steps(settings, trial)), *_next_step(given.folder)]
+    steps = [
+        *map(escape, correction_steps(settings, trial)),
+        *_next_step(given.folder, settings, server or ServerFacts()),
+    ]
     human += [
         "Keep the passphrase and the stores' keys [bold]away from this machine[/], and print the",
         "recovery sheet. A recovery on a new machine needs nothing else.",
@@ -108,10 +110,14 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     given.output.result(facts, *human)
 
 
-def _next_step(folder: Path) -> list[str]:
-    up = f"threefold up {escape(shlex.quote(str(folder)))} --admin postgres"
+def _next_step(folder: Path, settings: Settings, server: ServerFacts) -> list[str]:
+    up = f"threefold up {escape(shlex.quote(str(folder)))} --admin {escape(shlex.quote(server.superuser))}"
     if in_image():
-        return [f"Next:  start the container that runs `{up}`.", f"       {IN_COMPOSE_HOWTO}:", f"       {COMPOSE_UP}"]
+        return [
+            f"Next:  start the container that runs `{up}`.",
+            f"       {IN_COMPOSE_HOWTO}:",
+            f"       {compose_up(settings)}",
+        ]
     return [f"Next:  {up}", "       Without --admin, it only shows what PostgreSQL needs."]
 
 

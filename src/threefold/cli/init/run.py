@@ -17,7 +17,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.setup.create import checked_passphrase, create_home, ports_with, refuse_unless_new
 from threefold.setup.unattended import Unattended, completed, from_options
-from threefold.workflows.disaster.recovery_sheet import ServerFacts, write_sheet
+from threefold.workflows.disaster.recovery_sheet import facts_of_new_database, write_sheet
 
 
 def init(given: InitOptions) -> None:
@@ -52,7 +52,7 @@ def init(given: InitOptions) -> None:
     unattended = completed(unattended, dialogue_of_process())
     home = create_home(given.folder, passphrase=passphrase, ports=ports, unattended=unattended)
     tried, on_fault = tried_choices(home.folder / "threefold.toml", output)
-    sheet = write_sheet(load(home.folder / "threefold.toml"), ServerFacts(), SystemClock().now())
+    sheet = write_sheet(load(home.folder / "threefold.toml"), facts_of_new_database(), SystemClock().now())
     facts = tried | {
         "sheet": sheet,
         "folder": home.folder,

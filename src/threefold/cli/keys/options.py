@@ -30,8 +30,9 @@ class ExportOptions(KeyOptions, work="run:export"):
 class SheetOptions(KeyOptions, work="sheet:sheet"):
     """Write the recovery sheet: one page to print, with which the system comes back on a machine that has nothing.
 
-    It has the stores' addresses, what the machine needs, the commands, and empty lines for where the passphrase and the
-    stores' keys are kept. It has no secret. `threefold init` and `threefold up` write it too.
+    It has the stores' addresses and certificates, what the machine needs, the commands, the SQL that frees waiting
+    commits, and empty lines for where the passphrase and the stores' keys are kept. It has no secret. `threefold init`
+    writes the first one, and `threefold status` says when you need a new one.
 
     [bold]Example:[/] threefold keys sheet --to /tmp/sheet.html
     """

@@ -21,7 +21,7 @@ from threefold.operations.upkeep.scrub_record import read_record
 from threefold.operations.upkeep.scrub_words import last_scrub
 from threefold.workflows.cost.measuring import measure_cost
 from threefold.workflows.disaster.recovery_sheet import facts_of_system, sheet_of
-from threefold.workflows.disaster.sheet_page import to_html
+from threefold.workflows.sheet.page import to_html
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,8 +34,9 @@ from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
 from threefold.workflows.disaster.find_systems import holds_system
-from threefold.workflows.disaster.recovery_sheet import ServerFacts, facts_of_snapshot
+from threefold.workflows.disaster.recovery_sheet import facts_of_snapshot
 from threefold.workflows.disaster.stored_settings import NewestSettings, StoredSettings, read_newest
+from threefold.workflows.sheet.server import ServerFacts
 
 _JOURNAL_TIMEOUT_S: Final = 15.0
 _UNKNOWN_RETENTION: Final = "3650d"  # with the default, the next prune could delete what the lost settings kept

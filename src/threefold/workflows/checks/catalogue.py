@@ -25,6 +25,7 @@ from threefold.workflows.checks import (
     expiry,
     integrity,
     line,
+    printed_sheet,
     processes,
     receivers,
     store_room,
@@ -56,6 +57,13 @@ def _of_setup(context: Context) -> list[Check]:
         check("keys", "the key survives a disaster", run("requirements", "check_keys")),
         check("failover", "a fail-over is prepared", run("requirements", "check_failover")),
         check("calls", "calls can be switched", run("requirements", "check_calls"), ("calls",), _HOUR_S),
+        Check(
+            "sheet",
+            "the printed recovery sheet is still right",
+            partial(printed_sheet.check_sheet, context),
+            (printed_sheet.KIND,),
+            in_status=InStatus.ALWAYS,
+        ),
     ]
 
 

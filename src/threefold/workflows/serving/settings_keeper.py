@@ -27,8 +27,10 @@ from threefold.kernel.time_text import iso
 from threefold.kernel.toml_text import parse_toml
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import read_store_statuses
-from threefold.workflows.disaster.recovery_sheet import facts_of_primary, has_sheet, superuser_of, write_sheet
+from threefold.workflows.disaster.recovery_sheet import facts_of_primary, has_sheet, refresh_sheet
 from threefold.workflows.disaster.stored_settings import StoredSettings, put_settings, read_newest
+from threefold.workflows.sheet.server import read_server
+from threefold.workflows.sheet.stores import certificates_of
 
 OWN_SECRETS: Final = ("postgres.password", "threefold.password", "crm.password", "records.token")
 _START_POLL_S: Final = 0.2  # of the leader's status in memory, for the first looks
@@ -37,8 +39,6 @@ _POLL_S: Final = 2.0
 _MAX_RETRY_S: Final = 120.0
 _WARN_AFTER: Final = 3  # failures in a row
 _PRIMARY_TIMEOUT_S: Final = 5.0
-_CERTIFICATE_END: Final = "-----END CERTIFICATE-----"
-_CERTIFICATE_BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 
 
 class SettingsKeeper:
@@ -113,7 +113,7 @@ class SettingsKeeper:
         new = StoredSettings(
             settings.system.name,
             storable_tables(text, settings, self._secrets),
-            certificates=_certificates(settings),
+            certificates={each.name: certificates_of(settings, each) for each in settings.store if each.ca_file},
             incarnations={each.name: incarnations[each.name] for each in settings.store if each.name in incarnations},
             own_secrets=_own_secrets(settings, self._secrets),
             superuser=before.superuser or await self._superuser(),
@@ -129,25 +129,14 @@ class SettingsKeeper:
     async def _superuser(self) -> str:
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_PRIMARY_TIMEOUT_S):
-                return await superuser_of(primary_of(self._parts.settings).dsn)
+                return (await read_server(primary_of(self._parts.settings).dsn)).superuser
         return ""
 
     async def _rewrite_sheet(self, settings: Settings) -> None:
         """Follow a change of the stores. A service that may not write the folder leaves that to `up`."""
         with suppress(ThreefoldError):
             if facts := await facts_of_primary(primary_of(settings).dsn):
-                write_sheet(settings, facts, self._parts.clock.now())
-
-
-def _certificates(settings: Settings) -> dict[str, str]:
-    """Read the certificates of each ca_file, without any private key that the file also has."""
-    found = {}
-    for store in settings.store:
-        if store.ca_file:
-            pieces = text_file.read_text(settings.path(store.ca_file)).split(_CERTIFICATE_BEGIN)[1:]
-            bodies = (each.partition(_CERTIFICATE_END)[0] for each in pieces if _CERTIFICATE_END in each)
-            found[store.name] = "".join(f"{_CERTIFICATE_BEGIN}{body}{_CERTIFICATE_END}\n" for body in bodies)
-    return found
+                refresh_sheet(settings, facts, self._parts.clock.now())
 
 
 def _own_secrets(settings: Settings, access_keys: set[str]) -> dict[str, str]:

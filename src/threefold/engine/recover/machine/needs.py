@@ -31,11 +31,6 @@ def machine_needs(record: ServerRecord, major: int) -> list[Need]:
         *["lz4"] * any(each.lz4 for each in record.databases),
     ]
     programs = f"PostgreSQL {release}" + (f", with {listed(built_with)}" if built_with else "")
-    extensions = sorted(extensions_in_use(record))
-    modules = {name: f"the extension {name}" for name in extensions}
-    for name in map(packages.module_name, preloaded_libraries(record)):
-        modules.setdefault(name, f"the library {name}")
-    own_files = sorted({name for each in record.databases for name in each.libraries if name.startswith("/")})
     return [
         Need(programs, packages.for_programs(major, apt)),
         *(
@@ -43,6 +38,19 @@ def machine_needs(record: ServerRecord, major: int) -> list[Need]:
             for name, encoding in locales_in_use(record).items()
             if not name.upper().startswith("C.")  # every current C library has C.UTF-8
         ),
+        *module_needs(record, major),
+    ]
+
+
+def module_needs(record: ServerRecord, major: int) -> list[Need]:
+    """List the server's extensions and libraries that do not come with PostgreSQL."""
+    apt = Installer.APT
+    extensions = sorted(extensions_in_use(record))
+    modules = {name: f"the extension {name}" for name in extensions}
+    for name in map(packages.module_name, preloaded_libraries(record)):
+        modules.setdefault(name, f"the library {name}")
+    own_files = sorted({name for each in record.databases for name in each.libraries if name.startswith("/")})
+    return [
         *(
             Need(what, command if (command := packages.for_module(name, major, apt)).startswith("apt-get") else "")
             for name, what in modules.items()

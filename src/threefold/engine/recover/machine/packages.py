@@ -38,7 +38,7 @@ _SAME_NAME: Final = """
     plpgsql_check plproxy plr plsh powa repmgr rum semver set_user tds_fdw wal2json
 """
 _NEWEST_IN_DEBIAN: Final = 17
-_ADD_REPOSITORY: Final = (
+ADD_REPOSITORY: Final = (
     "apt-get install -y postgresql-common ca-certificates && /usr/share/postgresql-common/pgdg/apt.*.sh -y"
 )
 _CHARSETS: Final = {"UTF8": "UTF-8", "LATIN1": "ISO-8859-1", "LATIN2": "ISO-8859-2", "LATIN9": "ISO-8859-15"}
@@ -67,7 +67,7 @@ def for_programs(major: int, installer: Installer) -> str:
     return {
         Installer.APT: f"apt-get install -y postgresql-{major}",
         Installer.DNF: f"dnf install -y postgresql{major}-server postgresql{major}-contrib",
-        Installer.IMAGE: _with_image(major),
+        Installer.IMAGE: f"build Threefold's image with --build-arg BASE={base_image(major)}",
     }[installer]
 
 
@@ -78,7 +78,7 @@ def for_complete_build(major: int, installer: Installer) -> str:
     """
     command = for_programs(major, installer)
     needs_repository = installer is Installer.APT and major > _NEWEST_IN_DEBIAN
-    return f"{_ADD_REPOSITORY} && {command}" if needs_repository else command
+    return f"{ADD_REPOSITORY} && {command}" if needs_repository else command
 
 
 def for_module(name: str, major: int, installer: Installer) -> str:
@@ -86,8 +86,10 @@ def for_module(name: str, major: int, installer: Installer) -> str:
 
     If its package is unknown, the command searches for the package instead.
     """
-    if is_contrib(name) or installer is Installer.IMAGE:
+    if is_contrib(name):
         return for_programs(major, installer)
+    if installer is Installer.IMAGE:
+        return f"build Threefold's image with --build-arg BASE=IMAGE, an image that adds {name} to {base_image(major)}"
     if installer is Installer.DNF:
         return f"dnf provides {shlex.quote(f'/usr/pgsql-{major}/*/{name}.*')}"
     if language := _LANGUAGE.search(name):
@@ -105,14 +107,19 @@ def for_locale(locale: str, encoding: str, installer: Installer) -> str:
     """
     if installer is Installer.DNF:
         return f"dnf install -y {shlex.quote('glibc-langpack-' + re.split('[_.@]', locale)[0])}"
-    name, at, modifier = locale.partition("@")
-    language, _, charset = name.partition(".")
-    charset = _charset(charset) if charset else ""
-    full_name = f"{language}{'.' * bool(charset)}{charset}{at}{modifier}"
+    full_name = locale_name(locale)
     if installer is Installer.IMAGE:
         return f"build Threefold's image with --build-arg {shlex.quote(f'LOCALES={full_name}')}"
+    charset = full_name.partition("@")[0].partition(".")[2]
     line = f"{full_name} {charset or _CHARSETS.get(encoding, 'UTF-8')}"
     return f"apt-get install -y locales && echo {shlex.quote(line)} >> /etc/locale.gen && locale-gen"
+
+
+def locale_name(locale: str) -> str:
+    """Spell a locale as the tools that compile it do: de_DE.utf8 gives de_DE.UTF-8."""
+    name, at, modifier = locale.partition("@")
+    language, dot, charset = name.partition(".")
+    return f"{language}{dot}{_charset(charset)}{at}{modifier}"
 
 
 def _charset(name: str) -> str:
@@ -120,6 +127,6 @@ def _charset(name: str) -> str:
     return re.sub(r"^(UTF|ISO-8859|EUC|KOI8)-?", r"\1-", re.sub(r"^ISO-?", "ISO-", name.upper()))
 
 
-def _with_image(major: int) -> str:
-    """Return the advice to rebuild Threefold's container image on top of the database's own image."""
-    return f"build Threefold's image with --build-arg BASE=IMAGE, the database's own image of PostgreSQL {major}"
+def base_image(major: int) -> str:
+    """Name the official image of PostgreSQL that the Containerfile accepts as BASE: that of its own Debian release."""
+    return f"postgres:{major}-bookworm"

@@ -1,4 +1,4 @@
-"""Lays out the recovery sheet as one printable page of HTML, without scripts. Pure.
+"""Lays out the recovery sheet as printable HTML, without scripts. Pure.
 
 Each command is a ``<pre class="command">``, and each installation a ``<code class="install">``, so that a test can
 follow the sheet as it is printed.
@@ -6,6 +6,7 @@ follow the sheet as it is printed.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from html import escape
 from typing import Final
@@ -24,10 +25,13 @@ ol > li { margin-bottom: .45rem; }
 small, header p { color: #46515f; }
 pre, code { font: .85em/1.4 "DejaVu Sans Mono", ui-monospace, monospace; font-variant-ligatures: none; }
 pre { margin: .2rem 0; padding: .35rem .5rem; border: 1px solid #aab3be; white-space: pre-wrap; }
+.lines code.install { display: block; white-space: pre-wrap; }
+li, tr, section { break-inside: avoid; }
+h2 { break-after: avoid; }
 table { width: 100%; border-collapse: collapse; table-layout: fixed; }
 th, td { padding: .3rem .5rem .3rem 0; text-align: left; vertical-align: bottom; }
 th { font-size: .85rem; }
-td.blank { height: 3rem; border-bottom: 1px solid #1b2430; }
+td.blank { height: 2.6rem; border-bottom: 1px solid #1b2430; }
 @page { margin: 12mm; }
 @media print { html { font-size: 8.5pt; } body { max-width: none; padding: 0; } }
 """
@@ -45,6 +49,10 @@ _SERVE_DISKS: Final = (
     " For disks, run <code>threefold up dr --stores-only</code> in another terminal during the second command."
 )
 _DISK_IN_USE: Final = " For a disk that is in use, give the URL and the key of its storage server instead."
+_INCOMPLETE: Final = (
+    "<p><b>PostgreSQL could not be asked yet.</b> After the first <code>threefold up</code>, "
+    "<code>threefold keys sheet</code> writes the complete sheet.</p>\n"
+)
 _OWN_DATABASE: Final = "Bring back the database, protect it again, and start the CRM."
 
 
@@ -62,8 +70,20 @@ class SheetStore:
 
 
 @dataclass(frozen=True, slots=True)
+class Step:
+    """An instruction, and what to type for it."""
+
+    text: str
+    command: str
+
+
+@dataclass(frozen=True, slots=True)
 class Sheet:
-    """The contents of a system's recovery sheet. ``files`` holds the name and the path of each set."""
+    """The contents of a system's recovery sheet.
+
+    ``files`` holds the name and the path of each set. ``postgresql`` is the major version, if it is known. ``release``
+    has the steps that free waiting commits without Threefold.
+    """
 
     system: str
     date: str
@@ -72,6 +92,8 @@ class Sheet:
     needs: tuple[Need, ...]
     commands: tuple[str, ...]
     has_locks: bool = False
+    postgresql: int | None = None
+    release: tuple[Step, ...] = ()
 
 
 def title_of(system: str) -> str:
@@ -94,7 +116,7 @@ def to_html(sheet: Sheet) -> str:
 <header><h1>{title}</h1>
 <p>Threefold protects {_contents(sheet)} Print this page, and keep it away from the site. It has no secret.
 Written on {sheet.date}.</p></header>
-<h2>1. Fetch the passphrase and the keys of two stores</h2>
+{"" if sheet.postgresql else _INCOMPLETE}<h2>1. Fetch the passphrase and the keys of two stores</h2>
 <table>
 <tr><th>What</th><th>Where it is kept, and who has it</th></tr>
 <tr><td><b>The recovery passphrase</b><br><small>or two of its three shares</small></td><td class="blank"></td></tr>
@@ -110,6 +132,10 @@ If the first command prints other steps, follow those.{remarks}</p>
 <h2>To rehearse</h2>
 <p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder. It recovers an
 isolated copy from this sheet alone, and leaves production as it is.{_DISK_IN_USE if has_disks else ""}</p>
+<section><h2>If the application hangs, and Threefold does not start</h2>
+<ol>
+{"".join(map(_release_step, sheet.release))}</ol>
+<p>When Threefold works again, <code>threefold up</code> shows how to resume the protection.</p></section>
 </body>
 </html>
 """
@@ -117,7 +143,8 @@ isolated copy from this sheet alone, and leaves production as it is.{_DISK_IN_US
 
 def _contents(sheet: Sheet) -> str:
     files = ", ".join(f"{escape(name)} (<code>{escape(path)}</code>)" for name, path in sheet.files)
-    return f"this PostgreSQL server and the files of {files}." if files else "this PostgreSQL server."
+    server = f"this server of PostgreSQL {sheet.postgresql}" if sheet.postgresql else "this PostgreSQL server"
+    return f"{server} and the files of {files}." if files else f"{server}."
 
 
 def _store(store: SheetStore) -> str:
@@ -140,7 +167,17 @@ def _disks_step(sheet: Sheet) -> str:
 
 def _need(need: Need) -> str:
     command = f': <code class="install">{escape(need.command)}</code>' if need.command else ""
-    return f"<li>{escape(need.what)}{command}</li>\n"
+    item = '<li class="lines">' if "\n" in need.command else "<li>"
+    return f"{item}{_with_code(need.what)}{command}</li>\n"
+
+
+def _release_step(step: Step) -> str:
+    return f'<li>{_with_code(step.text)}\n<pre class="release">{escape(step.command, quote=False)}</pre></li>\n'
+
+
+def _with_code(text: str) -> str:
+    """Escape a text, and set what it has between backticks as code."""
+    return re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text, quote=False))
 
 
 def _step(command: str) -> str:

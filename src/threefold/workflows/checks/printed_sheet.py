@@ -1,0 +1,31 @@
+"""Checks whether the printed recovery sheet is still right."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.words import together
+from threefold.workflows.checks.context import Context
+from threefold.workflows.sheet.printed import changes, essentials_of, read_printed
+from threefold.workflows.sheet.server import ServerFacts, read_server
+
+KIND: Final = "sheet-outdated"
+
+
+async def check_sheet(context: Context) -> list[Finding]:
+    """Return a note if a change has outdated the sheet. While the primary is away, only the settings count."""
+    settings = context.present_settings
+    printed = read_printed(settings)
+    if printed is None:
+        return []
+    facts = ServerFacts()
+    with suppress(ThreefoldError):
+        facts = await read_server(context.primary().dsn, context.timeout_s)
+    changed = changes(printed, essentials_of(settings, facts))
+    if not changed:
+        return []
+    cause = f"the printed recovery sheet is outdated: {together(changed)} changed"
+    return [Finding(KIND, Severity.NOTE, cause, "print a new one: `threefold keys sheet`", subject="sheet")]

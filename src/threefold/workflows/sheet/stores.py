@@ -1,0 +1,125 @@
+"""Says what a machine that has nothing needs to reach each store, and to trust it."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, store_argument, variables_of
+from threefold.assembly.settings.places import has_private_address
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.store import Store
+from threefold.engine.recover.machine.needs import Need
+from threefold.kernel import text_file
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.words import together
+from threefold.workflows.sheet.page import SheetStore
+
+_BEGIN: Final = "-----BEGIN CERTIFICATE-----"
+_END: Final = "-----END CERTIFICATE-----"
+_CERTIFICATE: Final = re.compile(rf"{_BEGIN}([A-Za-z0-9+/=\s]+){_END}")
+_PEM_COLUMNS: Final = 64
+_MAX_PRINTED: Final = 4  # certificates of one file; a system's bundle would fill fifty pages
+_CHECKSUM_DIGITS: Final = 16
+_AZURE_ACCOUNT: Final = re.compile(r"[a-z0-9]{3,24}")
+
+
+def stores_on_sheet(settings: Settings) -> list[Store]:
+    """List the stores, without one that is being replaced or whose address is unknown."""
+    leaving = {store.replaces for store in settings.store}
+    return [each for each in settings.store if each.name not in leaving and not each.url.startswith(UNKNOWN_BUCKET)]
+
+
+def disk_of(settings: Settings, store: Store) -> Path | None:
+    """Return the folder of a store that `threefold up` serves, and None for any other store."""
+    if store.folder is not None:
+        return settings.path(store.folder)
+    is_own = store.provider == f"own-{store.name}" and (store.endpoint or "").startswith("http://127.0.0.1:")
+    return settings.folder / "storage" / store.name if is_own else None
+
+
+def certificate_file(store: Store) -> str:
+    """Name the file with the store's certificate authority on the new machine; "" if it needs none."""
+    return f"{store.name}.pem" if store.ca_file else ""
+
+
+def argument_of(settings: Settings, store: Store, ca_file: str = "") -> str:
+    """Return the value of ``--store``."""
+    return str(disk_of(settings, store) or store_argument(store, ca_file=ca_file))
+
+
+def certificates_of(settings: Settings, store: Store) -> str:
+    """Read the certificates of the store's ca_file, without any private key that it also has. Raises BadInput."""
+    if store.ca_file is None:
+        return ""
+    lines = []
+    for body in _CERTIFICATE.findall(text_file.plain_blanks(text_file.read_text(settings.path(store.ca_file)))):
+        lines += [_BEGIN, *textwrap.wrap("".join(body.split()), _PEM_COLUMNS), _END]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def checksum(text: str) -> str:
+    """Return the beginning of what sha256sum prints for this text."""
+    return sha256(text.encode()).hexdigest()[:_CHECKSUM_DIGITS]
+
+
+def certificate_needs(settings: Settings) -> list[Need]:
+    """List the commands that write the stores' certificate authorities. Stores with the same one share a command."""
+    users: dict[str, list[Store]] = {}
+    for store in stores_on_sheet(settings):
+        if store.ca_file:
+            users.setdefault(certificates_of(settings, store), []).append(store)
+    return [_certificate_need(text, stores) for text, stores in users.items()]
+
+
+def _certificate_need(text: str, stores: list[Store]) -> Need:
+    files = [certificate_file(each) for each in stores]
+    what = f"The certificate authority of {together([each.name for each in stores])}, as {together(files)}"
+    if not 0 < text.count(_BEGIN) <= _MAX_PRINTED:
+        return Need(f"{what}. This sheet cannot show it: keep a copy of `{stores[0].ca_file}` with the store's key")
+    how = f"Use a copy if you have one. Otherwise scan or type this; its output must begin with `{checksum(text)}`"
+    return Need(f"{what}. {how}", f"tee {' '.join(files)} <<'EOF' | sha256sum\n{text}EOF")
+
+
+def described(settings: Settings, store: Store) -> SheetStore:
+    """Describe where a store is, and what opens it."""
+    if disk := disk_of(settings, store):
+        return SheetStore(store.name, str(disk), "a disk of the protected machine; it needs no key", has_key=False)
+    notes = [login_of(settings, store)]
+    if store.is_sftp:
+        return SheetStore(store.name, store.url, f"{notes[0]}; host key {store.host_key}", has_key=True)
+    if (store.endpoint or "").startswith("https:") and has_private_address(store) and not store.ca_file:
+        notes.append("its certificate authority, if that is your own")
+    address = " at ".join(filter(None, (store.url, store.endpoint or store.region)))
+    return SheetStore(store.name, address, "; ".join(notes), has_key=True)
+
+
+def login_of(settings: Settings, store: Store) -> str:
+    """Say which secret opens a store, with the variables that can hold it."""
+    key, secret = variables_of(store.name)
+    if store.password:
+        return f"the user's password ({secret})"
+    if store.private_key:
+        passphrase = f" and its passphrase ({secret})" if store.key_passphrase else ""
+        return f"the file of the user's private key ({key}){passphrase}"
+    identity = "an identity that the new machine can use"
+    if store.url.startswith("az:"):
+        proof = f"its key ({secret})" if store.secret else identity
+        return f"the storage account {_azure_account(settings, store)}({key}), and {proof}"
+    if not store.secret:
+        return identity
+    if store.url.startswith("gs:"):
+        return f"the JSON key of its service account ({secret})"
+    return f"its access key ({key}, {secret})"
+
+
+def _azure_account(settings: Settings, store: Store) -> str:
+    """Return the account's name with a blank after it, or "". It is a part of the address, and no secret."""
+    with suppress(ThreefoldError):
+        if store.access_key_id and _AZURE_ACCOUNT.fullmatch(name := settings.secret(store.access_key_id)):
+            return f"{name} "
+    return ""
