@@ -1,0 +1,156 @@
+"""Finds what still needs an installed package: commits that wait for it, a store, a database, or a process.
+
+Each primary is asked by a child, ``python -m MODULE SETTINGS``, which prints its `Answer`. The child runs as the user
+of those settings, so that root does not read files or open connections of that user's choice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.settings.sections import load
+from threefold.assembly.settings.system_files import is_crm_only
+from threefold.cli.shared.existing_database import active_primary, configured_primary
+from threefold.cli.shared.find_settings import NAME, system_files
+from threefold.kernel.child_process import python_command, start_child
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.variables_file import read_variables
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.service.account import SYSTEM_PATH, find_account
+from threefold.service.package_use import other_units, package_processes, package_units
+from threefold.service.roles import Role
+from threefold.service.unit_folder import InstalledUnit
+from threefold.service.units import values_of
+from threefold.setup.home import Home
+from threefold.setup.known_systems import noted_systems, was_released
+from threefold.setup.primary_steps import released_names
+
+_AWAITED_ROLES: Final = frozenset({Role.PROTECT, Role.FILES, Role.GUARD, Role.STORES})
+_STORES_TIMEOUT_S: Final = 5.0
+_CHILD_TIMEOUT_S: Final = 90.0
+_RELEASE_BY_SQL: Final = "ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();"
+
+
+class Answer(StrEnum):
+    """Whether a primary's commits wait for Threefold. Any other output of the child says why that is unknown."""
+
+    WAITS = "waits"
+    FREE = "free"
+
+
+def obstacles(home: Path) -> list[Refused]:
+    """List the reasons against removing the package, each with the command that ends it."""
+    units = package_units(home)
+    waits = (wait_obstacle(config, user) for config, user in _systems(units).items())
+    found = [*filter(None, waits), *_unit_obstacles(home, units)]
+    return found or _process_obstacles(home, units)  # the hints of the others also end processes
+
+
+def _systems(units: Sequence[InstalledUnit]) -> dict[Path, str]:
+    """Collect the settings files of the systems that the package has run, each with its user."""
+    found = dict(noted_systems())
+    for unit in (each for each in units if each.role in _AWAITED_ROLES):
+        words = values_of(unit.text, "ExecStart")
+        if "--config" in words:
+            files = [Path(words[words.index("--config") + 1])]
+        else:
+            files = [file for name, file in system_files().items() if unit.system in {name, None}]
+        found |= {file.resolve(): unit.user for file in files}
+    return found
+
+
+def wait_obstacle(config: Path, user: str) -> Refused | None:
+    """Ask the primary of these settings, and return None if its commits do not wait for Threefold."""
+    answer = _ask_as(user, config)
+    if answer == Answer.FREE:
+        return None
+    if config.name == NAME and config.exists():
+        name = config.parent
+        hint = f"release them first:\n  sudo threefold down {shlex.quote(str(name))} --release"
+    else:
+        name = config
+        hint = f"release them first, on the primary:\n  {_RELEASE_BY_SQL}"
+    if answer == Answer.WAITS:
+        return Refused(f"the commits of {name} wait for Threefold", hint=hint)
+    return Refused(f"the commits of {name} may wait for Threefold:\n  {answer}", hint=hint)
+
+
+def _ask_as(user: str, config: Path) -> str:
+    """Run the child, and return its output."""
+    with suppress(OSError, KeyError):
+        user = config.owner() if user == "root" else user
+    if (account := find_account(user)) is None:
+        return f"the user {user} not found"
+    command = python_command("threefold.cli.service.package_removal", str(config))
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+    with start_child(command, cwd="/", env={"PATH": SYSTEM_PATH}, **streams, **account.popen()) as child:
+        try:
+            output, _ = child.communicate(timeout=_CHILD_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            child.kill()
+            return "the primary does not answer"
+    return output.decode(errors="replace").rpartition("\n")[2] or f"the check ended with code {child.returncode}"
+
+
+def _unit_obstacles(home: Path, units: Sequence[InstalledUnit]) -> Iterator[Refused]:
+    """List the units that hold data which others use. The removal deletes all other units of Threefold."""
+    for unit in units:
+        hint = f"if it is no longer needed:\n  sudo threefold service uninstall {unit.system}"
+        if unit.role is Role.STORAGE:
+            yield Refused(f"{unit.name} is a store, for which commits may wait", hint=f"{hint} --role storage")
+        elif unit.role is Role.UP:
+            yield Refused(f"{unit.name} runs a database", hint=hint)
+    for name in other_units(home):
+        yield Refused(
+            f"{name} runs a program of this package",
+            hint="for a database, install the same major version of PostgreSQL, and name it:\n"
+            f"  sudo systemctl edit --full {name} && sudo systemctl restart {name}",
+        )
+
+
+def _process_obstacles(home: Path, units: Sequence[InstalledUnit]) -> list[Refused]:
+    """Name the first process that would lose its files. A database counts even if a unit has started it."""
+    names = {unit.name for unit in units}
+    for process in package_processes(home):
+        is_database = process.program.name == "postgres"
+        if is_database or process.unit not in names:
+            what = "a database runs on the bundled PostgreSQL" if is_database else "Threefold still runs"
+            hint = f"if it is no longer needed: sudo kill {process.pid}"
+            return [Refused(f"{what}:\n  {shlex.join([process.program.name, *process.words[1:]])}", hint=hint)]
+    return []
+
+
+async def _ask_primary(config: Path) -> Answer:
+    """Ask over a replication connection, because waiting commits can have taken all others. Raises ThreefoldError."""
+    if is_crm_only(config):
+        return Answer.FREE
+    home = Home(config.parent, load(config))
+    if home.owns_primary:
+        return Answer.FREE  # it runs only with `up`, which is an obstacle of its own
+    _, active = await active_primary(home, _STORES_TIMEOUT_S)
+    primary = active or configured_primary(home)
+    async with await ReplicationLink.connect(primary.dsn, application_name="threefold package") as link:
+        names = await link.show("synchronous_standby_names")
+    return Answer.FREE if released_names(names) is None else Answer.WAITS
+
+
+def _answer(config: Path) -> str:
+    """Return the child's output, as one line."""
+    try:
+        os.environ.update(read_variables(config.with_suffix(".env")))
+        return asyncio.run(_ask_primary(config))
+    except ThreefoldError as error:
+        return Answer.FREE if was_released(config) else " ".join(error.message.split())
+
+
+if __name__ == "__main__":
+    sys.stdout.write(_answer(Path(sys.argv[1])))

@@ -1,0 +1,1 @@
+"""Builds the Debian package and the archive, which bring their own Python (`make package`)."""
