@@ -17,7 +17,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv compile demo test test-all test-turn test-long test-extra containers scenarios durations lint format \
-  soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs screenshots release lock clean
+  soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs screenshots release package lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' Makefile | while read -r target text; do \
@@ -25,8 +25,7 @@ help:  ## list the targets
 
 venv: $(STAMP)  ## create the virtual environment from requirements.lock
 
-# A stamp file, not the folder: an interrupted installation is repeated.
-$(STAMP): requirements.lock pyproject.toml
+define REQUIRE_PYTHON
 	@command -v $(PYTHON) >/dev/null 2>&1 || \
 	  { echo "error: $(PYTHON) was not found"; echo "hint: install Python 3.11 or newer, or name it: make PYTHON=/path/to/python3"; exit 1; } >&2
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
@@ -34,6 +33,11 @@ $(STAMP): requirements.lock pyproject.toml
 	    echo "hint: install Python 3.11 or newer, or name it: make PYTHON=python3.12"; exit 1; } >&2
 	@$(PYTHON) -c 'import venv, ensurepip' 2>/dev/null || \
 	  { echo "error: $(PYTHON) has no venv module"; echo "hint: on Debian and Ubuntu: apt install python3-venv"; exit 1; } >&2
+endef
+
+# A stamp file, not the folder: an interrupted installation is repeated.
+$(STAMP): requirements.lock pyproject.toml
+	$(REQUIRE_PYTHON)
 	@echo "making the virtual environment in $(VENV) (once; about a minute)"
 	@rm -rf $(VENV)
 	@$(PYTHON) -m venv $(VENV)
@@ -145,6 +149,10 @@ screenshots: $(STAMP)  ## take the manual's pictures of the CRM again; needs Chr
 release: $(STAMP)  ## build the sdist and the wheel in dist, and check them in a clean environment; needs a C compiler
 	@$(BIN)/python -m tools.release dist
 
+package:  ## build the Debian package and the archive in dist, with their own Python; needs gcc and dpkg
+	$(REQUIRE_PYTHON)
+	@$(PYTHON) -m tools.package $(ARGS)
+
 # pip-compile cannot read dependency groups, so they are passed to it in files.
 COMPILE := CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/pip-compile --quiet --upgrade --strip-extras --allow-unsafe \
   --generate-hashes --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
@@ -156,6 +164,7 @@ lock: $(STAMP)  ## pin the newest versions that pyproject.toml allows
 	@$(COMPILE) --output-file tools/manual/requirements.lock $(VENV)/docs.in
 	@$(COMPILE) --output-file tests/support/patroni/requirements.lock $(VENV)/patroni.in
 	@$(COMPILE) --output-file tools/image/requirements.lock $(VENV)/image.in
+	@$(PYTHON) -m tools.package --lock
 
 clean:  ## remove the virtual environment and caches
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis dist build src/threefold/postgres/wal/_wal_readers_*

@@ -69,7 +69,7 @@ jobs:
     needs: push
     uses: ./.github/workflows/on-debian.yml
     with:
-      command: make release
+      command: make release package
       minutes: 30
       keep: dist
 

@@ -14,8 +14,12 @@ from typing import Any
 
 
 def python_command(module: str, *arguments: str, flags: Sequence[str] = ()) -> tuple[str, ...]:
-    """Return the command line ``python FLAGS -m MODULE ARGUMENTS``, with the interpreter of this process."""
-    return (sys.executable, *flags, "-m", module, *arguments)
+    """Return the command line ``python FLAGS -m MODULE ARGUMENTS``, with the interpreter of this process.
+
+    A package's Python ignores the user's modules and variables (-I), and so do its children.
+    """
+    isolation = ["-I"] if sys.flags.isolated else []
+    return (sys.executable, *isolation, *flags, "-m", module, *arguments)
 
 
 def start_child(command: Sequence[str], **options: Any) -> Popen[bytes]:

@@ -23,6 +23,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.kernel import secret_file
 from threefold.kernel.atomic_file import Owner, replace_file
 from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import package_folder
 from threefold.kernel.user_shell import SYSTEM_PATH
 from threefold.kernel.variables_file import without_variables
 from threefold.service.account import find_account
@@ -109,6 +110,8 @@ def _needed(system: SystemSettings, shell: _Shell) -> dict[str, str]:
     if isinstance(system.settings, Settings) and not (system.settings.system.password or shell.has_admin):
         names.add("PGPASSWORD")
     found = {name: shell.variables[name] for name in names if shell.variables.get(name)}
+    if (package := package_folder()) and Path(found.get("SSL_CERT_FILE", "")).is_relative_to(package.parent):
+        del found["SSL_CERT_FILE"]  # the package sets it in each process, while the machine has no authorities
     for name in filter(_NAMES_A_FILE.fullmatch, names & found.keys()):
         if os.path.lexists(shell.folder / found[name]):
             found[name] = str(shell.folder / found[name])

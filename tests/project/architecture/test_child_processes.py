@@ -7,6 +7,7 @@ from tests.support import ROOT
 # These files start other programs, which cannot be forked.
 OTHER_PROGRAMS = {
     "threefold/cli/down/leave.py",
+    "threefold/cli/service/package.py",
     "threefold/engine/recover/machine/offer.py",
     "threefold/engine/recover/replay/selected_databases.py",
     "threefold/engine/recover/settings/machine.py",
@@ -36,7 +37,7 @@ def other_files_with(pattern: str) -> set[str]:
 
 
 def test_only_python_command_and_the_systemd_units_name_the_interpreter() -> None:
-    assert other_files_with(r"sys\.executable|from sys import") == {"threefold/cli/service/install.py"}
+    assert other_files_with(r"sys\.executable|from sys import") == {"threefold/kernel/installation.py"}
 
 
 def test_only_other_programs_start_without_start_child() -> None:

@@ -28,6 +28,7 @@ from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_o
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
 from threefold.setup.home import Home
+from threefold.setup.known_systems import note_released
 from threefold.setup.primary_steps import released_names
 from threefold.workflows.guard_process import stop_guard
 from threefold.workflows.production import withdraw_open_fork
@@ -55,6 +56,7 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
     if primary:
+        note_released(home.config)
         execute(withdraw_open_fork(home.settings), output)
         more_facts, more_lines = _clean_primary(home, primary, given, administrator)
         facts, lines = facts | more_facts, lines + more_lines

@@ -16,9 +16,9 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.drill.options import ScheduleOptions
 from threefold.cli.shared.find_settings import systems_folder
 from threefold.kernel import secret_file
-from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import lasting_python
 from threefold.kernel.text_file import read_text
 from threefold.kernel.time_text import read_moment
 from threefold.kernel.words import duration
@@ -98,7 +98,9 @@ def _facts(settings: Settings, config: Path, history: History) -> dict[str, Any]
     rules, now = schedule_of(settings), SystemClock().now()
     due, overdue_at = rules.due(history, now), rules.overdue_at(history.passed_at)
     timers = (unit for unit in installed_units(SYSTEM_UNITS) if unit.role is Role.DRILL and ".timer" in unit.name)
-    command = shlex.join(python_command("threefold", "drill", "run", "--if-due", "-q", "-c", str(config)))
+    command = shlex.join(
+        [str(lasting_python()), "-m", "threefold", "drill", "run", "--if-due", "-q", "-c", str(config)]
+    )
     return {
         "every_seconds": rules.every.total_seconds(),
         "last_passed": history.passed and history.passed.began_at,

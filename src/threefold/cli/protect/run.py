@@ -41,6 +41,7 @@ from threefold.kernel.machine_id import this_machine
 from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
+from threefold.setup.known_systems import note_in_use
 from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.workflows.serving.database_healer import DatabaseHealer
 from threefold.workflows.serving.guard_upkeep import GuardUpkeep
@@ -131,6 +132,7 @@ async def _protect(
     stays: bool,
 ) -> None:
     """Protect one system until ``stop`` is set."""
+    note_in_use(config)
     agent, snapshot = agent_of(found, config), snapshot_command(config)
     lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None
     clock, report = SystemClock(), log_event

@@ -26,6 +26,7 @@ from threefold.service.system_settings import SystemSettings, read_folder
 from threefold.service.take_over import up_runs
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.setup.home import Home
+from threefold.setup.known_systems import note_in_use
 from threefold.supervisor.file_agents import NONE, agent_names, local_agents
 from threefold.supervisor.shutdown import servers
 
@@ -70,6 +71,8 @@ def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -
         given.output.warn(warning)
     obsolete = _obsolete_units(home, given.unit_dir or SYSTEM_UNITS)
     check = _next_command(home, given)
+    if not (given.dry_run or given.unit_dir):
+        note_in_use(home.config)  # the services cannot write to a home folder
     install_services(services, given, check=check, user=user_for(home), of_up=of_up, obsolete=obsolete)
 
 

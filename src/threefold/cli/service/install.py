@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.installation import lasting_python
 from threefold.service import install
 from threefold.service.account import run_threefold
 from threefold.service.install import Installation
@@ -65,7 +65,7 @@ def _runtime(given: UnitOptions, user: str) -> Runtime:
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,30}", user):
         raise BadInput(f"invalid user name {user!r}", hint="use letters, digits and hyphens: --user threefold")
     default = Path("/var/lib", "threefold" if user == "threefold" else f"threefold-{user}")
-    return Runtime(Path(sys.executable), user, (given.state_dir or default).resolve(), given.log.value)
+    return Runtime(lasting_python(), user, (given.state_dir or default).resolve(), given.log.value)
 
 
 def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Path | None, *, start: bool) -> bool:

@@ -17,6 +17,7 @@ from threefold.kernel.installation import DEBIAN_HOME, package_folder
 from threefold.service.account import SYSTEM_PATH
 from threefold.service.install import remove_units, restart_in_turn
 from threefold.service.package_use import package_processes, package_units, unused_versions
+from threefold.service.roles import Role
 from threefold.service.systemctl import unit_states
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
 
@@ -79,11 +80,15 @@ def remove(home: Path) -> None:
         for obstacle in found:
             _say(f"error: {obstacle.message}", f"hint: {obstacle.hint}")
         command = "apt remove threefold" if home == DEBIAN_HOME else f"{home}/current/uninstall"
-        _say("Threefold was not removed. To skip this check:", f"  sudo THREEFOLD_REMOVE=anyway {command}")
+        _say("Threefold was not removed. If the database is gone, or another machine runs")
+        _say("its protection, skip this check:", f"  sudo THREEFOLD_REMOVE=anyway {command}")
         sys.exit(Refused.exit_code)
-    names = [unit.name for unit in package_units(home)]
-    remove_units(names)
-    _say(*(f"removed {name}" for name in names))
+    units = package_units(home)
+    remove_units([unit.name for unit in units])
+    _say(*(f"removed {unit.name}" for unit in units))
+    if any(unit.role is Role.PROTECT for unit in units):
+        _say("warning: Threefold's replication slot can fill the primary's disk")
+        _say("hint: unless another machine uses it, drop it with pg_drop_replication_slot()")
 
 
 def _say(*lines: str) -> None:
