@@ -68,6 +68,16 @@ def test_a_program_with_other_output_is_skipped(
     assert find_binaries(18).bin_dir == WHEEL
 
 
+@pytest.mark.parametrize("place", ["pgsql-16/bin", "lib/postgresql16/bin", "bin", "lib64/pgsql/postgresql-16/bin"])
+def test_the_folders_of_rpm_packages_are_searched(bare: None, home: Path, place: str) -> None:
+    bin_dir = home / "red-hat" / place
+    bin_dir.mkdir(parents=True)
+    for name in ("postgres", "initdb"):
+        (bin_dir / name).write_text("#!/bin/sh\necho 'postgres (PostgreSQL) 16.4'\n")
+        (bin_dir / name).chmod(0o755)
+    assert find_binaries(16).bin_dir == bin_dir
+
+
 def test_the_newest_debian_version_is_preferred(bare: None, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for version, reported in (("9.6", "9.6.24"), ("15", "15.18"), ("16", "16.4 (Debian 16.4-1)"), ("14", "14.9")):
         bin_dir = home / "debian" / version / "bin"

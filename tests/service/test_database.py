@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,10 @@ import pytest
 from threefold.engine.recover.folder.lasting_place import parent_among, temporary_parent
 from threefold.engine.recover.machine.clusters import debian_clusters, refuse_folder_of_empty_cluster
 from threefold.kernel.errors import Refused
+from threefold.postgres.binaries import account
+from threefold.service.database_cluster import new_cluster, update_addresses, use_recovered_config, why_no_cluster
 from threefold.service.database_service import starter_of
-from threefold.service.database_starters import Starter, parse_starter, rivals
+from threefold.service.database_starters import Starter, find_starters, parse_starter, rivals
 from threefold.service.database_unit import DatabaseUnit, SocketFolder
 from threefold.service.units import variables_of
 
@@ -43,6 +46,36 @@ def test_the_command_keeps_debians_cluster_from_starting_and_deletes_nothing(mai
     subprocess.run(["sh", "-ec", cluster.retire_command.replace("sudo ", "")], check=True, capture_output=True)
     assert not debian_clusters()[0].starts_at_boot
     assert (main / "PG_VERSION").exists()
+
+
+def test_a_new_cluster_leaves_the_others_alone_and_can_be_taken_back(main: Path, tmp_path: Path) -> None:
+    folder = _data_folder(tmp_path / "new")
+    before = sorted(tmp_path.rglob("*"))
+    assert new_cluster("my-shop", folder, 15, []).unit == "postgresql@15-my_shop.service"
+    with ExitStack() as undo:
+        use_recovered_config(new_cluster("trial", folder, 15, find_starters()), account(), {}, undo)
+        assert {each.config.name: each.data_dir for each in debian_clusters()} == {"trial": main, "trial_2": folder}
+        assert new_cluster("trial", tmp_path / "third", 15, find_starters()).config.name == "trial_3"
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_a_second_recovery_changes_the_port_and_keeps_added_lines(main: Path) -> None:
+    (cluster,) = debian_clusters()
+    conf = cluster.config / "postgresql.conf"
+    (main / "postgresql.auto.conf").write_text("port = 5440")
+    use_recovered_config(cluster, account(), {}, ExitStack())
+    conf.write_text(conf.read_text() + "work_mem = 9MB\n")
+    (main / "postgresql.auto.conf").write_text("port = 5441")
+    update_addresses(cluster, ExitStack())
+    assert conf.read_text().endswith("pg_ident.conf'\nwork_mem = 9MB\nport = '5441'\n")
+
+
+def test_a_server_that_debians_tools_would_change_becomes_no_cluster(main: Path) -> None:
+    assert why_no_cluster(main, "postgres", []) == ""
+    assert "user postgres" in why_no_cluster(main, "odoo", [])
+    assert "same folder" in why_no_cluster(main, "postgres", find_starters())
+    (main / "postgresql.auto.conf").write_text("unix_socket_directories = ''")
+    assert "Unix socket" in why_no_cluster(main, "postgres", [])
 
 
 @pytest.mark.parametrize("content", ["base/16384", "base/5/16384", "pg_tblspc/16384"])

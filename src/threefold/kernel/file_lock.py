@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -38,6 +39,13 @@ def opened(path: Path, flags: int = os.O_RDONLY) -> Iterator[int]:
         yield descriptor
     finally:
         os.close(descriptor)
+
+
+def is_locked_by(path: Path, pid: int) -> bool:
+    """Return whether Linux lists this process as the exclusive holder of the file's lock. Raises OSError."""
+    # The device is not compared: on btrfs and overlays, stat reports another one than this list.
+    held = rf"^\d+: FLOCK +ADVISORY +WRITE +{pid} \w+:\w+:{path.stat().st_ino} "
+    return re.search(held, Path("/proc/locks").read_text(), re.MULTILINE) is not None
 
 
 def is_locked(path: Path) -> bool:

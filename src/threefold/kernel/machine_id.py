@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
+_CONTAINER = Path("/run/systemd/container")  # systemd writes it when it boots in a container
 _TIMES = Path("/proc/self/ns/time")
 _PIDS = Path("/proc/self/ns/pid")
 
@@ -17,7 +19,7 @@ def this_machine() -> str:
     Linux, it is the host name only.
     """
     try:
-        return f"{socket.gethostname()} {_BOOT.read_text().strip()} {_PIDS.stat().st_ino}"
+        return f"{socket.gethostname()} {_boot_id()} {_PIDS.stat().st_ino}"
     except OSError:
         return socket.gethostname()
 
@@ -26,9 +28,21 @@ def this_boot() -> str:
     """Return a text that is equal for two processes if their monotonic clocks can be compared, or "" if unknown."""
     try:
         namespace = _TIMES.stat().st_ino if _TIMES.exists() else 0
-        return f"{_BOOT.read_text().strip()} {namespace}"
+        return f"{_boot_id()} {namespace}"
     except OSError:
         return ""
+
+
+def _boot_id() -> str:
+    """Return a text that identifies this boot for all processes of the machine. Raises OSError.
+
+    systemd-nspawn mounts a boot id of its own over the kernel's. A hardened unit mounts /proc again, and so sees
+    another id than a shell. The moment of the container's boot is the same for both.
+    """
+    with suppress(OSError):
+        if _CONTAINER.read_bytes().strip() == b"systemd-nspawn":
+            return f"nspawn-{_CONTAINER.stat().st_mtime_ns}"
+    return _BOOT.read_text().strip()
 
 
 def pid_namespace() -> int:

@@ -3,7 +3,8 @@
 systemd cannot adopt a running process, so the server is restarted once. The unit is installed and enabled first. If
 any step fails, the changes are taken back, and a server that was running is started again as before.
 
-A unit or a Debian cluster that already has the data folder is used. Otherwise the server gets a unit of its own.
+A unit or a Debian cluster that already has the data folder is used. Otherwise the server becomes a new cluster
+(database_cluster.py), or where that is impossible, gets a unit of its own.
 """
 
 from __future__ import annotations
@@ -16,31 +17,48 @@ import signal
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import Final
 
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.recover.conf_files.settings_files import conf_lines, effective
+from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.folder.lasting_place import temporary_parent
 from threefold.engine.recover.machine.clusters import Cluster
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import lasting_path
 from threefold.kernel.sql_text import setting_list
 from threefold.postgres.server.folders import links
 from threefold.postgres.server.postmaster import Postmaster, postmaster_of
 from threefold.postgres.server.process import Server
+from threefold.service import database_cluster
+from threefold.service.database_cluster import write_undoably
 from threefold.service.database_starters import Starter, find_starters, rivals
 from threefold.service.database_unit import DatabaseUnit, SocketFolder
 from threefold.service.roles import Role, service_name
-from threefold.service.systemctl import systemctl
-from threefold.service.unit_folder import SYSTEM_UNITS, write_unit
+from threefold.service.systemctl import systemctl, systemd_runs
+from threefold.service.unit_folder import SYSTEM_UNITS
 
-_CLUSTER_HEADER: Final = "# Written by Threefold: the recovered settings and access rules are in the data folder.\n"
-_CLUSTER_FILES: Final = ("postgresql.conf", "pg_hba.conf", "pg_ident.conf")
+_ALL_CLUSTERS: Final = "postgresql.service"
 _KEPT_VARIABLES: Final = ("TZ", "LD_LIBRARY_PATH")
 _POLL_S: Final = 0.05
 _APPEAR_TIMEOUT_S: Final = 60  # until the unit's process has written postmaster.pid
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseService:
+    """The unit that is to run a server, with its cluster if it is Debian's.
+
+    ``file`` and ``text`` define it, unless it exists and is not Threefold's. ``warning`` is for the administrator.
+    """
+
+    unit: str
+    cluster: Cluster | None = None
+    file: Path | None = None
+    text: str | None = None
+    warning: str = ""
 
 
 def starter_of(starters: Sequence[Starter], folder: Path, major: int) -> Starter | None:
@@ -58,15 +76,35 @@ def port_of(folder: Path) -> str:
     return effective(folder).get("port", "5432")
 
 
-def unit_for(server: Server, settings: Settings, starters: Sequence[Starter]) -> tuple[str, str | None]:
-    """The name of the server's unit, and its text. None: the unit exists, and is not Threefold's. Raises BadInput."""
-    existing = starter_of(starters, server.data_dir, server.binaries.major)
+def service_for(server: Server, settings: Settings, starters: Sequence[Starter]) -> DatabaseService:
+    """Choose what runs the server. A folder that has a starter gets no second one. Raises BadInput."""
+    folder, major = server.data_dir, server.binaries.major
+    existing = starter_of(starters, folder, major)
     if existing and not existing.is_ours:
-        return existing.unit, None
+        return DatabaseService(existing.unit, existing.cluster)
+    name = existing.unit if existing else _free_name(settings.system.name, starters)
+    warning = ""
+    if systemd_runs() and database_cluster.has_debians_programs(server):
+        obstacle = "it has this unit already" if existing else _why_no_cluster(server, starters)
+        if not obstacle:
+            cluster = database_cluster.new_cluster(settings.system.name, folder, major, starters)
+            text = database_cluster.config_text(cluster)
+            return DatabaseService(cluster.unit, cluster, cluster.config / "postgresql.conf", text)
+        warning = f"apt does not restart {name} after an update. The server is no Debian cluster, because {obstacle}"
+    return DatabaseService(name, None, SYSTEM_UNITS / name, _unit(server, settings, starters).text(), warning)
+
+
+def _why_no_cluster(server: Server, starters: Sequence[Starter]) -> str:
+    if not _is_enabled(_ALL_CLUSTERS):  # an update would stop the cluster, and not start it again
+        return f"{_ALL_CLUSTERS} is disabled"
+    return database_cluster.why_no_cluster(server.data_dir, server.account.name, starters)
+
+
+def _unit(server: Server, settings: Settings, starters: Sequence[Starter]) -> DatabaseUnit:
     folder, wal = server.data_dir.resolve(), server.data_dir / "pg_wal"
-    unit = DatabaseUnit(
+    return DatabaseUnit(
         settings.system.name,
-        server.binaries.program("postgres"),
+        lasting_path(server.binaries.program("postgres")),
         folder,
         server.account.name,
         folders=[each.resolve() for each in (*links(folder).values(), *[wal] * wal.is_symlink())],
@@ -75,7 +113,6 @@ def unit_for(server: Server, settings: Settings, starters: Sequence[Starter]) ->
         after=_commit_services(settings),
         before=[each.unit for each in rivals(starters, folder, port_of(folder))],
     )
-    return existing.unit if existing else _free_name(settings.system.name, starters), unit.text()
 
 
 async def hand_over(
@@ -86,15 +123,19 @@ async def hand_over(
     ``keep_config``: the files of a Debian cluster in /etc are this server's own, and stay in force.
     """
     starters = await asyncio.to_thread(find_starters)
-    existing = starter_of(starters, server.data_dir, server.binaries.major)
     was_running = postmaster_of(server.data_dir) is not None
     try:
         with ExitStack() as undo:
-            name, text = unit_for(server, settings, starters)
-            cluster = existing.cluster if existing else None
-            if text is not None:
-                _install(SYSTEM_UNITS / name, text, undo)
-            changed = bool(cluster and not keep_config and _use_recovered_config(cluster, server.data_dir, undo))
+            service = service_for(server, settings, starters)
+            name, cluster = service.unit, service.cluster
+            undo.callback(_try, "daemon-reload")
+            changed = False
+            if cluster:
+                unit = _unit(server, settings, starters)
+                changed = _prepare_cluster(cluster, server, unit, undo, keep_config=keep_config and not service.file)
+            elif service.file and service.text:
+                write_undoably(service.file, service.text, undo)
+            systemctl("daemon-reload")
             _enable(name, cluster, undo)
             if changed or not controls(name, server.data_dir):
                 await _restart(name, server.data_dir, clock)
@@ -104,7 +145,9 @@ async def hand_over(
     finally:
         if was_running and not postmaster_of(server.data_dir):
             await server.start(timeout=math.inf)
-    if cluster and changed:
+    if service.warning:
+        note(service.warning)
+    if cluster and changed and not service.file:
         note(
             f"{cluster} now reads the settings in {server.data_dir}; its former files in {cluster.config} were renamed"
         )
@@ -160,17 +203,24 @@ def _main_pid(name: str) -> int:
     return int(systemctl("show", "--value", "--property=MainPID", name).strip() or 0)
 
 
-def _install(file: Path, text: str, undo: ExitStack) -> None:
-    before = file.read_text(encoding="utf-8") if file.exists() else None
-    write_unit(file, text)
-    undo.callback(_try, "daemon-reload")
-    undo.callback(file.unlink if before is None else lambda: write_unit(file, before))
-    systemctl("daemon-reload")
+def _prepare_cluster(
+    cluster: Cluster, server: Server, unit: DatabaseUnit, undo: ExitStack, *, keep_config: bool
+) -> bool:
+    """Write the files of a Debian cluster. Returns whether its settings were replaced."""
+    replaces = not (keep_config or cluster.reads_data_folder)
+    if replaces:
+        database_cluster.use_recovered_config(cluster, server.account, unit.environment, undo)
+    if cluster.reads_data_folder:
+        database_cluster.update_addresses(cluster, undo)
+        write_undoably(SYSTEM_UNITS / f"{cluster.unit}.d/50-threefold.conf", unit.drop_in(), undo)
+    if cluster.start != "auto":  # apt stops every cluster, but starts only these
+        write_undoably(cluster.config / "start.conf", "auto\n", undo)
+    return replaces
 
 
 def _enable(name: str, cluster: Cluster | None, undo: ExitStack) -> None:
     """Enable the unit. Debian's postgresql.service starts the clusters whose start.conf says "auto"."""
-    if not (_is_enabled(name) or (cluster and cluster.start == "auto" and _is_enabled("postgresql.service"))):
+    if not (_is_enabled(name) or (cluster and _is_enabled(_ALL_CLUSTERS))):
         systemctl("enable", name)
         undo.callback(_try, "disable", name)
     _try("reset-failed", name)  # of starts while the folder was not ready
@@ -183,31 +233,6 @@ def _is_enabled(name: str) -> bool:
 def _try(*arguments: str) -> None:
     with suppress(ThreefoldError):
         systemctl(*arguments)
-
-
-def _use_recovered_config(cluster: Cluster, folder: Path, undo: ExitStack) -> bool:
-    """Make a Debian cluster read the data folder's files instead of its own. Returns False if it does so already.
-
-    On a new machine, its own files are the package's defaults. Port and sockets are repeated for Debian's psql, which
-    reads them as users who cannot open the data folder.
-    """
-    conf = cluster.config / "postgresql.conf"
-    if conf.read_text(errors="replace").startswith(_CLUSTER_HEADER):
-        return False
-    for file in filter(Path.exists, (cluster.config / name for name in _CLUSTER_FILES)):
-        names = (file.with_name(f"{file.name}.before-recovery{f'-{n}' * (n > 1)}") for n in count(1))
-        undo.callback(file.rename(next(each for each in names if not each.exists())).replace, file)
-    own = {
-        "data_directory": cluster.data_dir,
-        "hba_file": folder / "pg_hba.conf",
-        "ident_file": folder / "pg_ident.conf",
-    }
-    addresses = {
-        name: value for name, value in effective(folder).items() if name in {"port", "unix_socket_directories"}
-    }
-    lines = {name: str(value) for name, value in {**own, **addresses, "include": folder / "postgresql.conf"}.items()}
-    write_unit(conf, _CLUSTER_HEADER + conf_lines(lines))
-    return True
 
 
 def _free_name(system: str, starters: Sequence[Starter]) -> str:

@@ -1,8 +1,8 @@
 """The text of the unit that runs a recovered PostgreSQL. Pure.
 
 The unit runs `postgres -D FOLDER` and nothing of Threefold, so it remains when Threefold is removed. All settings stay
-in the data folder, where snapshots store them. Debian's pg_createcluster would move them to /etc, break their relative
-includes, and replace the socket folders.
+in the data folder, where snapshots store them. A cluster of Debian (database_cluster.py) has the package's unit, and
+gets only an addition to it.
 """
 
 from __future__ import annotations
@@ -58,12 +58,27 @@ class DatabaseUnit:
         sections = [*self._unit(), "", *self._service(), "", "[Install]", "WantedBy=multi-user.target"]
         return "\n".join([DATABASE_HEADER, *sections, ""])
 
+    def drop_in(self) -> str:
+        """Return what the unit of a Debian cluster lacks: the order, the mounts and the socket folders."""
+        service = ["[Service]", *self._socket_steps(f"/sbin/runuser -u {self.user} -- "), "OOMPolicy=continue"]
+        return "\n".join([DATABASE_HEADER, "[Unit]", *self._dependencies(), "", *service, ""])
+
     def _unit(self) -> Iterator[str]:
-        yield from ("[Unit]", f"Description=PostgreSQL ({literal(self.system)})", "Wants=network-online.target")
+        yield from ("[Unit]", f"Description=PostgreSQL ({literal(self.system)})", *self._dependencies())
+        yield from ("StartLimitIntervalSec=5min", "StartLimitBurst=10")
+
+    def _dependencies(self) -> Iterator[str]:
+        yield "Wants=network-online.target"
         yield from (f"After={unit}" for unit in ("network-online.target", *self.after))
         yield from (f"Before={unit}" for unit in self.before)
         yield from (f"RequiresMountsFor={word(str(path))}" for path in (self.data_dir, *self.folders))
-        yield from ("StartLimitIntervalSec=5min", "StartLimitBurst=10")
+
+    def _socket_steps(self, as_user: str = "") -> Iterator[str]:
+        """Create the socket folders. ``as_user`` is the command that drops the rights in a unit that runs as root."""
+        for each in self.socket_folders:
+            prefix = "+" if each.path.is_relative_to("/run") else as_user  # only root can create a folder in /run
+            path = word(str(each.path)).replace("$", "$$")
+            yield f"ExecStartPre=-{prefix}/bin/sh -c '{_CREATE_IF_MISSING}' {path} {each.mode:o} {each.uid} {each.gid}"
 
     def _service(self) -> Iterator[str]:
         yield from ("[Service]", "Type=exec", f"User={self.user}", "UMask=0077")
@@ -71,10 +86,7 @@ class DatabaseUnit:
         yield from (
             f"Environment={word(f'{name}={value}')}" for name, value in {**variables, **self.environment}.items()
         )
-        for each in self.socket_folders:
-            # Only root can create a folder in /run.
-            prefix, path = "+" * each.path.is_relative_to("/run"), word(str(each.path)).replace("$", "$$")
-            yield f"ExecStartPre=-{prefix}/bin/sh -c '{_CREATE_IF_MISSING}' {path} {each.mode:o} {each.uid} {each.gid}"
+        yield from self._socket_steps()
         yield f"ExecStart={word(f':{self.program}')} -D {word(str(self.data_dir))}"
         yield f"ExecStartPost=/bin/sh -c '{_WAIT_UNTIL_READY}'"
         yield "ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'"

@@ -14,7 +14,8 @@ from tests.support.containers.machine import INSTALL, Debian, mounted_threefold
 from tests.support.containers.network import network
 
 pytestmark = [pytest.mark.extra, pytest.mark.podman]
-UNIT, MAIN = "postgresql-shop.service", "/var/lib/postgresql/15/main"
+UNIT, MAIN = "postgresql@15-shop.service", "/var/lib/postgresql/15/main"
+OWN_UNIT, CONFIG = "postgresql-shop.service", "/etc/postgresql/15/shop"
 _ENTER = "export PATH=/opt/own/.venv/bin:$PATH; cd /srv; "
 _PROTECT = f"""
 apt-get install -y postgresql-15; pg_ctlcluster 15 main stop || true
@@ -58,6 +59,15 @@ class Host(Debian):
         assert self.pid(unit) == int(self.run(f"head -1 '{folder}/postmaster.pid'"))
         self.check_database()
 
+    def clusters(self) -> list[str]:
+        return self.user("pg_lsclusters --no-header | awk '{print $2}'").split()
+
+    def check_apt_restarts(self, unit: str, folder: str) -> None:
+        before = self.pid(unit)
+        self.run("rm -f /usr/sbin/policy-rc.d; apt-get install -y --reinstall postgresql-15")
+        self.wait_until_replaced(unit, before)
+        self.check_runs(unit, folder)
+
     def own_units(self) -> list[str]:
         return self.run("ls /etc/systemd/system | grep '^postgresql.*service$' || true").split()
 
@@ -74,19 +84,24 @@ def host() -> Iterator[Host]:
 def test_systemd_runs_the_recovered_server_now_and_after_a_reboot(host: Host) -> None:
     _pass_the_empty_cluster_and_a_unit_that_fails(host, "/srv/my shop")
     host.run("threefold up dr --admin postgres --service")
+    assert "shop 5432 online postgres /srv/my shop" in " ".join(host.user("pg_lsclusters").split())
+    host.run("pg_conftool 15 shop set temp_buffers 9MB")
+    host.check_apt_restarts(UNIT, "/srv/my shop")
+    host.run(f"echo 'host all later 10.3.2.1/32 reject' >> {CONFIG}/pg_hba.conf; pg_ctlcluster 15 shop reload")
     host.reboot()
     host.check_runs(UNIT, "/srv/my shop")
     host.wait_for(_ENTER + "threefold status --config dr/threefold.toml --json | grep '\"protected\": true'")
     stopped = host.run(f"systemctl show --value --property After {UNIT}").split()
     assert {"threefold-protect@shop.service", "threefold-stores-S1@shop.service"} <= set(stopped)
 
-    host.run(f"systemctl stop {UNIT}")
+    host.run(f"threefold snapshot; systemctl stop {UNIT}")
     done = host.recover("/srv/my shop", "--production", "--reuse")
-    assert (done["boot"]["unit"], done["pid"], host.own_units()) == (UNIT, host.pid(UNIT), [UNIT])
+    assert (done["boot"]["unit"], done["pid"], host.own_units()) == (UNIT, host.pid(UNIT), [])
     assert done["boot"]["text"].replace("shop", "crm") in (ROOT / "docs/howto/recover.md").read_text()
     host.run(f"systemctl stop {UNIT}; rm -r /srv/my*")
     _recover_into_debians_cluster(host)
-    _recover_in_the_console(host)
+    _keep_a_unit_of_its_own(host, _recover_in_the_console(host))
+    _upgrade_as_the_manual_says(host)
 
 
 def _pass_the_empty_cluster_and_a_unit_that_fails(host: Host, folder: str) -> None:
@@ -98,14 +113,14 @@ def _pass_the_empty_cluster_and_a_unit_that_fails(host: Host, folder: str) -> No
     override = f"/etc/systemd/system/{UNIT}.d"
     host.run(f"mkdir {override}; printf '[Service]\\nExecStartPre=/bin/false\\n' > {override}/fail.conf")
     boot = host.recover(folder, "--production")["boot"]
-    assert (boot["by"], boot["same_port"], host.own_units()) == (None, [], [])
+    assert (boot["by"], boot["same_port"], host.clusters()) == (None, [], ["main"])
     host.check_database()
 
     host.run(f"rm -r {override}; {boot['command']}")
     host.check_runs(UNIT, folder)
     pid = host.pid(UNIT)
     host.run(boot["command"])
-    assert (host.pid(UNIT), host.own_units()) == (pid, [UNIT])
+    assert (host.pid(UNIT), host.own_units(), host.clusters()) == (pid, [], ["main", "shop"])
 
 
 def _recover_into_debians_cluster(host: Host) -> None:
@@ -113,16 +128,18 @@ def _recover_into_debians_cluster(host: Host) -> None:
     refusal = host.recover(MAIN, "--production")
     host.run(refusal["hint"].partition(":  ")[2])
     assert host.recover(MAIN, "--production")["boot"]["unit"] == "postgresql@15-main.service"
-    host.check_runs("postgresql@15-main", MAIN)
+    host.check_apt_restarts("postgresql@15-main", MAIN)
+    assert host.run("runuser -u postgres -- psql -Atc 'SHOW temp_buffers'") == "9MB"
+    host.run(f"grep 10.3.2.1 {MAIN}/pg_hba.conf")
     assert "online" in host.user("pg_lsclusters")
-    host.run("systemctl is-enabled postgresql@15-main; threefold up dr --admin postgres --service")
+    host.run("threefold up dr --admin postgres --service")
     host.run("threefold snapshot --config dr/threefold.toml")
     assert host.recover("/srv/copy", "--isolated", "--port=5433")["boot"] is None
     host.check_database(5433)
     host.run("kill -INT $(head -1 /srv/copy/postmaster.pid); pg_ctlcluster 15 main stop")
 
 
-def _recover_in_the_console(host: Host) -> None:
+def _recover_in_the_console(host: Host) -> str:
     folder = "/var/lib/recovered-by-threefold-root/shop"
     host.wait_for(_ENTER + _PRESS)  # the button appears when the DRaaS server has reported the loss
     host.wait_for("grep -q 'install-database' /srv/dr/console/jobs/shop/*/output*")
@@ -132,4 +149,29 @@ def _recover_in_the_console(host: Host) -> None:
     result = json.loads(host.run("tail -1 /srv/dr/console/jobs/shop/*/output*"))
     assert [each["unit"] for each in result["boot"]["same_port"]] == ["postgresql@15-main.service"]
     host.run(result["boot"]["command"])
+    host.check_apt_restarts(UNIT, folder)  # apt also starts the old cluster, which must not get the port
+    return folder
+
+
+def _upgrade_as_the_manual_says(host: Host) -> None:
+    """The new cluster keeps the settings and the rules when the old one is gone."""
+    section = (ROOT / "docs/reference/recovery.md").read_text().partition("### Debian's cluster")[2]
+    host.run(section.split("```")[1].removeprefix("sh").replace("crm", "shop"))
+    # Two clusters of one version cannot share a tablespace.
+    host.run("runuser -u postgres -- psql -c 'ALTER TABLE orders SET TABLESPACE pg_default' -c 'DROP TABLESPACE space'")
+    host.run("pg_upgradecluster -v 15 --rename newer 15 shop; pg_dropcluster 15 shop; pg_ctlcluster 15 newer restart")
+    host.check_database()
+
+
+def _keep_a_unit_of_its_own(host: Host, folder: str) -> None:
+    """Earlier releases installed such a unit on Debian too."""
+    install = f"threefold service install-database {folder} 2>&1"
+    host.run(f"systemctl stop {UNIT}; rm -r {CONFIG}; systemctl disable postgresql")
+    assert "apt does not restart" in host.run(install)
+    host.run(f"systemctl enable postgresql; {install}")
+    assert (host.own_units(), host.clusters()) == ([OWN_UNIT], ["main"])
+    host.check_runs(OWN_UNIT, folder)
+
+    host.run(f"systemctl disable --now {OWN_UNIT}; rm /etc/systemd/system/{OWN_UNIT}; systemctl daemon-reload")
+    host.run(install)
     host.check_runs(UNIT, folder)

@@ -16,11 +16,10 @@ from threefold.kernel.errors import BadInput, Refused
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.service.database_owner import run_by
-from threefold.service.database_service import hand_over, port_of, unit_for
+from threefold.service.database_service import hand_over, port_of, service_for
 from threefold.service.database_starters import find_starters, rivals
 from threefold.service.sudo import become_root
 from threefold.service.systemctl import systemd_runs
-from threefold.service.unit_folder import SYSTEM_UNITS
 
 _FIRST_LOGIN_UID: Final = 1000  # logind removes the shared memory of such users at their logout (RemoveIPC)
 
@@ -40,9 +39,10 @@ def install_database(given: InstallDatabaseOptions) -> None:
         output.warn(f"{each} also starts on port {each.port} at boot. To prevent that:  {each.retire_command}")
     if server.account.uid >= _FIRST_LOGIN_UID and (user := server.account.name) != "nobody":
         output.warn(f"a logout of {user} can remove PostgreSQL's shared memory; run:  loginctl enable-linger {user}")
-    name, text = unit_for(server, settings, starters)
+    service = service_for(server, settings, starters)
+    name, text = service.unit, service.text
     if given.dry_run:
-        shown = f"[bold]# {SYSTEM_UNITS / name}[/]\n{escape(text)}" if text else f"{name} already has this folder."
+        shown = f"[bold]# {service.file}[/]\n{escape(text)}" if text else f"{name} already has this folder."
         lines = [shown, "Nothing was changed."]
     else:
         output.note(f"handing PostgreSQL over to {name}")

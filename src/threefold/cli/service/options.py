@@ -125,8 +125,8 @@ class InstallDatabaseOptions(SystemOptions, work="database:install_database"):
     """Let systemd run a recovered PostgreSQL, now and after each reboot.
 
     As root, `recover --start --production` does this by itself. A running server is restarted once, and runs as before
-    if that fails. A unit or a Debian cluster that has this folder is used; otherwise the server gets the unit
-    postgresql-SYSTEM.service. The command uses sudo unless root runs it.
+    if that fails. A unit or a Debian cluster that has this folder is used. Otherwise the server becomes a cluster on
+    Debian, and elsewhere gets the unit postgresql-SYSTEM.service. The command uses sudo unless root runs it.
 
     [bold]Example:[/] threefold service install-database /srv/crm
     """

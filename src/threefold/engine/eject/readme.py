@@ -79,7 +79,7 @@ def commands(written: EjectedData) -> str:
     """
     newest = _newest(written.snapshots)
     base, major = Path("base") / original(newest.id), newest.major
-    program_folders = [f"/usr/lib/postgresql/{major}/bin", f"/usr/pgsql-{major}/bin"]
+    program_folders = [f"/usr/lib/postgresql/{major}/bin", f"/usr/pgsql-{major}/bin", f"/usr/lib/postgresql{major}/bin"]
     if written.programs is not None and str(written.programs) not in program_folders:
         program_folders.insert(0, _quoted(written.programs))
     # pg_ctl passes its paths to a shell in double quotes, and does not escape special characters.

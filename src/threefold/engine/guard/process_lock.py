@@ -10,7 +10,7 @@ from typing import Final
 from threefold.engine.guard.folder import GuardFolder, hand_over
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.file_lock import try_lock
+from threefold.kernel.file_lock import is_locked_by, try_lock
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.spare_files import SpareFiles, overwrite
 from threefold.kernel.version import version
@@ -67,7 +67,9 @@ def running_pid(folder: GuardFolder) -> int | None:
     """Return the process id of the running guard, or None if none runs or it runs in another container."""
     with suppress(OSError, ValueError):
         pid, _, machine = folder.lock.read_text().partition(" ")
-        return int(pid) if machine == this_machine() and is_running(folder) else None
+        # A guard on this machine may have seen another boot id or host name. The kernel still knows the lock's holder.
+        is_here = machine == this_machine() or is_locked_by(folder.lock, int(pid))
+        return int(pid) if is_here and is_running(folder) else None
     return None
 
 

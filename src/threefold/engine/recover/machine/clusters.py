@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.conf_files.settings_files import of_file
+from threefold.engine.recover.conf_files.settings_files import of_file, parse
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.errors import Refused
+from threefold.kernel.user_shell import calling_shell
 from threefold.postgres.server.postmaster import postmaster_of
 
 _DATABASES_OF_INITDB: Final = {"1", "4", "5", "pgsql_tmp"}  # template1, template0 and postgres, since version 15
@@ -58,6 +59,12 @@ class Cluster:
     def starts_at_boot(self) -> bool:
         """Tell whether the cluster starts at boot, because of its start.conf or of its enabled unit."""
         return self.start == "auto" or (self.start == "manual" and self.is_enabled)
+
+    @property
+    def reads_data_folder(self) -> bool:
+        """Tell whether the cluster includes the settings in its data folder, as that of a recovery does."""
+        included = (Path(value) for name, value in _own_lines(self.config / "postgresql.conf") if name == "include")
+        return any(each.name == "postgresql.conf" and self.has_folder(each.parent) for each in included)
 
     @property
     def is_empty(self) -> bool:
@@ -104,11 +111,16 @@ class Cluster:
         return os.path.realpath(self.data_dir) == os.path.realpath(folder)
 
 
+def clusters_folder() -> Path:
+    """Return the folder that has the settings of all clusters."""
+    return Path(os.environ.get("PG_CLUSTER_CONF_ROOT") or "/etc/postgresql")
+
+
 def debian_clusters() -> list[Cluster]:
     """List the clusters of Debian's postgresql-common whose settings this user can read."""
     found = []
-    for file in sorted(Path(os.environ.get("PG_CLUSTER_CONF_ROOT") or "/etc/postgresql").glob("*/*/postgresql.conf")):
-        settings = readable_settings(file)
+    for file in sorted(clusters_folder().glob("*/*/postgresql.conf")):
+        settings = readable_settings(file) or dict(_own_lines(file))  # an included file may be closed to this user
         if data_dir := settings.get("data_directory"):
             settings |= readable_settings(Path(data_dir, "postgresql.auto.conf"))
             found.append(Cluster(file.parent, Path(data_dir), settings.get("port", "5432"), _start_mode(file.parent)))
@@ -126,6 +138,14 @@ def readable_settings(file: Path) -> dict[str, str]:
         return of_file(file)
     except OSError:
         return {}
+
+
+def _own_lines(file: Path) -> list[tuple[str, str]]:
+    """Read the settings and include directives in one file; return none if this user cannot read it."""
+    try:
+        return list(parse(file.read_text(errors="surrogateescape")))
+    except OSError:
+        return []
 
 
 def refuse_folder_of_empty_cluster(folder: Path) -> None:
@@ -153,4 +173,4 @@ def _start_mode(config: Path) -> str:
 
 def _sudo() -> str:
     """Return the prefix that a proposed command needs to run as root: "sudo ", or nothing for root itself."""
-    return "sudo " * (os.geteuid() != 0)
+    return "sudo " * (not calling_shell().is_root)
