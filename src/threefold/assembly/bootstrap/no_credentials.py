@@ -18,6 +18,7 @@ from urllib.parse import quote
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.notes import StoreAway
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY, identity_of
 from threefold.storage.stores.store import Unknown
@@ -74,7 +75,9 @@ def how_to_give(settings: Settings, store: Store) -> str:
 
 def credential_warnings(settings: Settings) -> list[str]:
     return [
-        f"{store.name} has no credentials, and is not used. To give them: {how_to_give(settings, store)}"
+        StoreAway(
+            f"{store.name} has no credentials, and is not used. To give them: {how_to_give(settings, store)}"
+        ).about(store.name)
         for store in settings.store
         if lacks_credentials(settings, store)
     ]

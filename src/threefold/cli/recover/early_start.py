@@ -59,7 +59,7 @@ class EarlyStart:
             return
         if isinstance(self._progress, BarProgress):
             self._progress.close()
-        output.result({}, *lines, f"[bold green]{first}[/]", *map(escape, others))
+        output.report({}, *lines, f"[bold green]{first}[/]", *map(escape, others))
 
     def print_result(self, report: Callable[[FilesOutcome], Report], files: FilesOutcome) -> None:
         """Print the final result. After an announcement, its text has only the sets that have followed."""
@@ -69,7 +69,7 @@ class EarlyStart:
             lines = FilesOutcome(followed).lines()
             if followed and all(each.written for each in files.sets):
                 lines = [*lines, _READS_AGAIN]
-        self._given.output.result(facts, *lines)
+        self._given.output.report(facts, *lines)
 
 
 def _why_database_is_closed(facts: Mapping[str, Any]) -> str:

@@ -32,7 +32,8 @@ from threefold.setup.home import Home
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import time_of
 from threefold.supervisor.up_lock import is_free
-from threefold.workflows.disaster.recovery_sheet import COMPOSE_UP, IN_COMPOSE_HOWTO, in_image
+from threefold.workflows.disaster.recovery_sheet import IN_COMPOSE_HOWTO
+from threefold.workflows.sheet.machine import compose_up, in_image
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,7 @@ class FilesOutcome:
             *(f"  it had the path of {name} before that set was added" for name in later),
         ]
 
-    def next_steps(self, settings: Settings, *, managed: bool = False) -> list[str]:
+    def next_steps(self, settings: Settings, superuser: str = "postgres", *, managed: bool = False) -> list[str]:
         """What protects the files of a server that replaces the old one. ``managed``: managed.py says the rest."""
         placed = [each for each in self.sets if each.into and not each.error and not each.retired]
         steps = [
@@ -88,7 +89,7 @@ class FilesOutcome:
         if unknown := [each.name for each in placed if each.name not in {known.name for known in settings.files}]:
             steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
         if is_folder_of_up(settings) and not managed:
-            return [*steps, up_step(settings.folder, "the database and its files")] if placed else steps
+            return [*steps, up_step(settings, "the database and its files", superuser)] if placed else steps
         if placed:
             steps.append("Start `threefold files run` on the host that has the files.")
         if placed and settings.files_standbys and not managed:
@@ -171,15 +172,17 @@ def is_folder_of_up(settings: Settings) -> bool:
     return used and home.config.exists() and not home.owns_primary
 
 
-def up_step(folder: Path, what: str) -> str:
+def up_step(settings: Settings, what: str, superuser: str) -> str:
     """Return the instruction to start or restart `threefold up`, so that ``what`` is protected again.
 
     `up` makes commits wait only at its start. A running one may be waiting for this server, or be past that.
     """
+    folder = settings.folder
     name = escape(shlex.quote(str(folder)))
-    command = f"threefold up {name} --admin postgres"
+    command = f"threefold up {name} --admin {escape(shlex.quote(superuser))}"
     if is_free(folder) and in_image():
-        return f"To protect {what} again, start the container that runs `{command}`. {IN_COMPOSE_HOWTO}:  {COMPOSE_UP}"
+        start = f"start the container that runs `{command}`"
+        return f"To protect {what} again, {start}. {IN_COMPOSE_HOWTO}:  {compose_up(settings)}"
     if is_free(folder):
         return f"To protect {what} again:  {command}"
     return (

@@ -8,6 +8,7 @@ import typer
 
 from threefold.cli.shared.options import (
     KeyOptions,
+    Verbose,
 )
 
 
@@ -167,3 +168,6 @@ class RecoverOptions(KeyOptions, work="run:recover"):
         Path | None, typer.Option(help="Set by Patroni: the folder of the new cluster's first node.", metavar="DIR")
     ] = None
     scope: Annotated[str, typer.Option(help="Set by Patroni, and not used.", metavar="NAME")] = ""
+    verbose: Verbose = False
+
+    advises = False

@@ -14,7 +14,7 @@ from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free
 
 
-def protection_steps(settings: Settings, config: Path, files: FilesOutcome) -> list[str]:
+def protection_steps(settings: Settings, config: Path, files: FilesOutcome, superuser: str) -> list[str]:
     """Return the user's steps to protect the recovered database again.
 
     In each step, a command follows a colon and two spaces.
@@ -26,8 +26,8 @@ def protection_steps(settings: Settings, config: Path, files: FilesOutcome) -> l
     if home.owns_primary and not is_free(home.folder):
         return [*steps, *files.next_steps(settings, managed=True), "`threefold up` protects it again by itself."]
     if is_folder_of_up(settings):
-        return [*steps, *(files.next_steps(settings) or [up_step(settings.folder, "the database")])]
-    steps += [f"Start the DRaaS server:  threefold protect {escape(option)}", *files.next_steps(settings)]
+        return [*steps, *(files.next_steps(settings, superuser) or [up_step(settings, "the database", superuser)])]
+    steps += [f"Start the protection:  threefold protect {escape(option)}", *files.next_steps(settings)]
     if not settings.files_standbys and not settings.source:
         steps.append(f"Let commits wait: set synchronous_standby_names = '{wanted_standby_names()}'.")
     return [*steps, f"Take a snapshot:  threefold snapshot {escape(option)}"]

@@ -6,10 +6,12 @@ import shlex
 from dataclasses import asdict
 from typing import Any
 
+from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.shared import words
+from threefold.engine.recover.point.verdict import Verdict
 from threefold.engine.recover.request import RecoveryResult
 from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.words import duration, size
@@ -66,7 +68,7 @@ def isolation(connections: Connections) -> dict[str, Any]:
     }
 
 
-def table(done: RecoveryResult) -> Table:
+def _table(done: RecoveryResult) -> Table:
     rows = words.table("phase", "took", title="Recovery")
     rows.columns[1].justify = "right"
     for phase, seconds in done.seconds.items():
@@ -76,27 +78,54 @@ def table(done: RecoveryResult) -> Table:
     return rows
 
 
-def sentence(done: RecoveryResult, port: int | None, *, closed: str, is_named: bool) -> str:
-    """Describe the server. ``closed``: why it admits no client. ``is_named``: [system] dsn already names it."""
+def details(done: RecoveryResult) -> list[RenderableType]:
+    """Return what --verbose adds: the phases, the sources, and the exact end of the replay."""
     sources = ", ".join(f"{size(count)} from {name}" for name, count in done.bytes_from.items() if count)
-    lines = [f"[bold]{done.into}[/] contains the database ({sources or 'nothing was fetched'})."]
+    lines = [f"Fetched: {sources or 'nothing'}."]
     if done.promoted:
-        state = f"accepts writes on port {port}" if done.server else "is promoted and stopped, ready for Patroni"
-        state = f"runs on port {port}" if closed else state
-        lines.append(f"It {state}, timeline {done.promoted.timeline}.")
-        if closed:
-            lines.append(f"[red]It admits no client:[/] {escape(closed)}.")
-        if done.promoted.last_commit:
-            lines.append(f"Its last commit was at {done.promoted.last_commit}.")
-        if done.connections.isolated:
-            see_above = ", as listed above" if done.connections.disabled else ""
-            lines.append(f"It is an isolated copy: its subscriptions, jobs and archiving are disabled{see_above}.")
-            if done.server:
-                lines.append(f"To stop it:  kill -INT $(head -1 {shlex.quote(str(done.into / 'postmaster.pid'))})")
-        elif done.manager or is_named:
-            lines.append("It is not protected yet.")
-        else:
-            lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect` or `up`.")
-    else:
+        lines.append(f"The server is on timeline {done.promoted.timeline}.")
+    if done.last_commit:
+        lines.append(f"Its last commit was at {done.last_commit}.")
+    return [_table(done), *lines]
+
+
+def database_lines(done: RecoveryResult, port: int | None, *, closed: str) -> list[str]:
+    """Say what is recovered, and how it runs. ``closed``: why it admits no client."""
+    lines = [f"[bold]{escape(str(done.into))}[/] contains the database as of {done.verdict.as_of}."]
+    if not done.promoted:
         lines.append(f"Its files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
-    return "\n".join(lines)
+    elif closed:
+        lines += [f"It runs on port {port}.", f"[red]It admits no client:[/] {escape(closed)}."]
+    elif done.server:
+        lines.append(f"It accepts writes on port {port}.")
+    else:
+        lines.append("It is promoted and stopped, ready for Patroni.")
+    return [*lines, *_copy_lines(done)]
+
+
+def _copy_lines(done: RecoveryResult) -> list[str]:
+    """Say that the result is an isolated copy, and why, unless an option has asked for that."""
+    decision = done.connections.decision
+    if decision is None or not decision.isolated:
+        return []
+    see_above = ", as listed above" if done.connections.disabled else ""
+    lines = [f"It is an isolated copy: its subscriptions, jobs and archiving are disabled{see_above}."]
+    if not decision.reason.startswith("--"):
+        reason = escape(decision.reason.replace("its leader", "the old site"))
+        lines.append(f"That is because {reason}. With --production, a recovery takes the old server's place.")
+    if done.server:
+        lines.append(f"To stop it:  kill -INT $(head -1 {shlex.quote(str(done.into / 'postmaster.pid'))})")
+    return lines
+
+
+def loss_lines(verdict: Verdict) -> list[str]:
+    """Return the paragraph that says whether commits are lost."""
+    label = "[yellow]Warning:[/] " if verdict.is_warning else ""
+    return ["", label + escape(verdict.loss)] if verdict.loss else []
+
+
+def successor_line(done: RecoveryResult, *, is_named: bool) -> str:
+    """Introduce the next steps of a successor. ``is_named``: [system] dsn already names it."""
+    needs_dsn = done.promoted and not (done.manager or is_named)
+    how = ": point \\[system] dsn at it" if needs_dsn else ""
+    return f"Keep the old server off. The new one is not protected yet{how}."

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import shlex
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -16,6 +18,7 @@ from threefold.cli.recover import managed
 from threefold.cli.recover.admission import why_closed
 from threefold.cli.recover.boot import Boot, check_place, present_boot, start_at_boot, start_of_copy
 from threefold.cli.recover.bootstrap import private_server
+from threefold.cli.recover.brief import brief
 from threefold.cli.recover.continuation import Continuation, check_continuation
 from threefold.cli.recover.early_start import EarlyStart, Report
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
@@ -23,7 +26,8 @@ from threefold.cli.recover.histories import check_history, recover_chosen
 from threefold.cli.recover.later import check_later, continuing_command
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
-from threefold.cli.recover.result import facts, sentence, table
+from threefold.cli.recover.result import database_lines, details, facts, loss_lines, successor_line
+from threefold.cli.recover.superuser import reading_superuser
 from threefold.cli.shared.output import Terminal
 from threefold.engine.files.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
@@ -31,11 +35,13 @@ from threefold.engine.recover.folder.destination import disk_errors, read_marker
 from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.point.kept_history import has_history
+from threefold.engine.recover.point.verdict import Verdict
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
+from threefold.kernel.notes import Detail
 from threefold.kernel.progress import Progress
 from threefold.setup.from_stores.successor import is_recovered, point_at_recovered, replace_switch
 from threefold.workflows.disaster.recovery import protected_server
@@ -45,6 +51,7 @@ _UNCONFIRMED = (
     "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "
     "incomplete one; that commit was never confirmed by the stores"
 )
+_NO_VERDICT = {"loss": "`threefold list` shows whether the stores can lack the last commits."}
 
 
 def _check_only(given: RecoverOptions) -> None:
@@ -113,13 +120,15 @@ async def recover(given: RecoverOptions) -> None:
     async with (
         given.open("recover") as parts,
         files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
+        reading_superuser(parts, given.from_store) as superuser,
     ):
         if given.only_if_lost:
             await refuse_during_switch(parts, folder)
         with (
             sole_recovery(folder) as lock_folder,
-            output.progress() as progress,
-            EarlyStart(given, system_id(parts), progress) as early,
+            output.progress() as display,
+            brief(display, output) as progress,
+            EarlyStart(given, system_id(parts), display) as early,
             _server_options(given, parts, overrides) as start,
         ):
             request = RecoveryRequest(
@@ -146,16 +155,18 @@ async def recover(given: RecoverOptions) -> None:
             if request.files:
                 request = replace(request, before_successor=partial(hold_sets, settings, output.warn, folder))
             run = partial(recover_now, stores=parts.stores, keyring=parts.keyring, clock=parts.clock, progress=progress)
-            recovery = await recover_chosen(run, request, given, progress)
+            recovery = await recover_chosen(run, request, given, display)
             if recovery.promoted and not given.only:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
             if recovery.server and not recovery.connections.isolated:
                 await _point_settings_at(given, parts, folder, progress)
             boot = await start_at_boot(given, recovery, parts.clock, progress, reused=reused)
-            report = partial(_report, given, recovery, boot=boot, is_latest=isinstance(target, Latest), reused=reused)
+            report = partial(
+                _report, given, recovery, superuser, boot=boot, is_latest=isinstance(target, Latest), reused=reused
+            )
             files = FilesOutcome() if no_files else await recover_files(progress, partial(early.announce, report))
     if files.sets and isinstance(target, Latest):
-        output.note(_UNCONFIRMED)
+        output.detail(_UNCONFIRMED)
     early.print_result(report, files)
     files.raise_failure()
 
@@ -163,6 +174,7 @@ async def recover(given: RecoverOptions) -> None:
 def _report(
     given: RecoverOptions,
     recovery: RecoveryResult,
+    superuser: Callable[[], str],
     files: FilesOutcome,
     *,
     boot: Boot | None,
@@ -181,12 +193,12 @@ def _report(
     steps = [
         *([f"To admit clients, add a rule for them to pg_hba.conf, and reload:  {escape(reload)}"] if closed else []),
         *(boot.steps() if boot else []),
-        *([] if recovery.connections.isolated else _successor_steps(given, recovery, files)),
+        *([] if recovery.connections.isolated else _successor_steps(given, recovery, files, superuser())),
         *managed.next_steps(recovery, settings, as_method=given.datadir is not None),
         *([promote] if settings.source else []),
     ]
     if boot and boot.by == "systemd":  # the protection has to start at boot, too
-        steps = [f"{each} --service" if each.endswith("--admin postgres") else each for each in steps]
+        steps = [f"{each} --service" if re.search(r"--admin \S+$", each) else each for each in steps]
     return (
         {
             **facts(recovery),
@@ -196,25 +208,21 @@ def _report(
             "next_steps": _plain(steps),
         },
         [
-            table(recovery),
-            sentence(recovery, port, closed=closed, is_named=is_recovered(settings)),
+            *(details(recovery) if given.output.shows_details else []),
+            "",
+            *database_lines(recovery, port, closed=closed),
             *(boot.statements() if boot else start_of_copy(given, recovery)),
             *_index_lines(recovery),
-            *_single_store_lines(given.from_store),
-            *(f"[yellow]Warning:[/] {escape(each)}" for each in recovery.notes if "may be missing" in each),
             *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
+            *loss_lines(recovery.verdict),
+            *([] if recovery.connections.isolated else ["", successor_line(recovery, is_named=is_recovered(settings))]),
             *map(on_lines, steps),
         ],
     )
 
 
-def _single_store_lines(only: str | None) -> list[str]:
-    doubt = "If it was behind the other stores, the last commits are not recovered."
-    return [f"[yellow]Warning:[/] only {escape(only)} was read. {doubt}"] if only else []
-
-
 def _index_lines(recovery: RecoveryResult) -> list[str]:
-    """Repeat the rebuilt indexes and their faults, which the notes have said during the work."""
+    """List the rebuilt indexes and their faults."""
     if recovery.indexes is None:
         return []
     lines, rebuilt = [escape(each) for each in recovery.indexes.outcome()], len(recovery.indexes.rebuilt)
@@ -225,7 +233,7 @@ async def _point_settings_at(given: RecoverOptions, parts: Components, folder: P
     dsn = point_at_recovered(given.settings, given.config, folder)
     if not dsn:
         return
-    progress.note(f"[system] dsn now names the recovered server: {dsn}")
+    progress.note(Detail(f"[system] dsn now names the recovered server: {dsn}"))
     if given.from_store:
         return  # the journal of switches needs two stores
     journal = journal_of(parts)
@@ -244,10 +252,10 @@ def _has_database(folder: Path) -> bool:
     return False
 
 
-def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome) -> list[str]:
+def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome, superuser: str) -> list[str]:
     if recovery.manager or not recovery.server:
-        return files.next_steps(given.settings, managed=bool(recovery.manager))
-    return protection_steps(given.settings, given.config, files)
+        return files.next_steps(given.settings, superuser, managed=bool(recovery.manager))
+    return protection_steps(given.settings, given.config, files, superuser)
 
 
 def _plain(lines: list[str]) -> list[str]:
@@ -295,9 +303,17 @@ async def _restore_remaining(
     For an unused and outdated recovery, this raises Refused instead: the result would invite the user to work with it.
     """
     folder = wanted.data_dir.absolute()
-    report = partial(_files_report, given, folder)
-    async with files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files:
-        with given.output.progress() as progress, EarlyStart(given, system_id(parts), progress) as early:
+    earlier = Verdict(**(read_marker(folder) or {}).get("verdict", _NO_VERDICT))  # that run may not have printed it
+    async with (
+        files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
+        reading_superuser(parts, given.from_store) as superuser,
+    ):
+        report = partial(_files_report, given, folder, earlier, superuser)
+        with (
+            given.output.progress() as display,
+            brief(display, given.output) as progress,
+            EarlyStart(given, system_id(parts), display) as early,
+        ):
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
             announce = (lambda _: None) if continuation.advice_to_replace() else partial(early.announce, report)
             files = await recover_files(progress, announce)
@@ -311,9 +327,11 @@ async def _restore_remaining(
     return files
 
 
-def _files_report(given: RecoverOptions, folder: Path, files: FilesOutcome) -> Report:
+def _files_report(
+    given: RecoverOptions, folder: Path, earlier: Verdict, superuser: Callable[[], str], files: FilesOutcome
+) -> Report:
     boot = present_boot(given, folder) if given.production else None
-    steps = [*boot.steps(), *protection_steps(given.settings, given.config, files)] if boot else []
+    steps = [*boot.steps(), *protection_steps(given.settings, given.config, files, superuser())] if boot else []
     return (
         {
             "into": folder,
@@ -326,6 +344,7 @@ def _files_report(given: RecoverOptions, folder: Path, files: FilesOutcome) -> R
             f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
             *(boot.statements() if boot else []),
             *files.lines(),
+            *loss_lines(earlier),
             *["Skip what you have done since the earlier run; `threefold status` shows the protection."] * bool(steps),
             *map(on_lines, steps),
         ],

@@ -32,8 +32,8 @@ T = TypeVar("T")
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
-def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Settings:
-    """Read the settings, and print a warning for each valid but risky one, and for errors in ``unused`` sections."""
+def settings(config: Path, output: Output, unused: tuple[str, ...] = (), *, advises: bool = True) -> Settings:
+    """Read the settings, and warn of errors in ``unused`` sections. With ``advises``, also warn of risky settings."""
     refuse_if_system_not_named(config)
     try:
         found, errors = load_without_invalid(config, unused)
@@ -41,12 +41,11 @@ def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Sett
         from threefold.cli.shared.lost_settings import with_stored_systems  # noqa: PLC0415 - a slow import
 
         raise with_stored_systems(config, error) from None
-    for warning in [
-        *(f"{each.message}; this command works without that section" for each in errors),
-        *found.warnings(),
-        *credential_warnings(found),
-    ]:
-        output.warn(warning)
+    for each in errors:
+        output.warn(f"{each.message}; this command works without that section")
+    if advises or output.shows_details:
+        for warning in [*found.warnings(), *credential_warnings(found)]:
+            output.warn(warning)
     STARTER.set(partial(_starter, found))
     return found
 

@@ -128,12 +128,14 @@ class SystemOptions(Options):
     config: Config = CONFIG
     system: System = None
 
+    advises = True  # whether the command begins with warnings about risky settings
+
     @cached_property
     def settings(self) -> "Settings":
         """Read at the first use. Raises BadInput."""
         from threefold.cli.shared.common import settings
 
-        return settings(self.config, self.output)
+        return settings(self.config, self.output, advises=self.advises)
 
 
 class ServerOptions(SystemOptions):

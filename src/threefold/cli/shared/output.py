@@ -31,6 +31,7 @@ from threefold.cli.shared.progress import BarProgress, JsonProgress
 from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.json_value import json_value
+from threefold.kernel.notes import StoreAway
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import log_event
 
@@ -76,6 +77,20 @@ class Output:
     quiet: bool = False
     as_log: bool = field(default_factory=LOG_MODE.get)
     verbose: bool = False
+    _stores_away: set[str] = field(default_factory=set, compare=False, repr=False)
+
+    @property
+    def shows_details(self) -> bool:
+        """Whether the output is for a program, for a log, or for a person who has asked for everything."""
+        return self.verbose or self.as_json or self.as_log
+
+    def is_news(self, text: str) -> bool:
+        """Decide whether to print a note. A person reads only once that a store is away."""
+        if self.shows_details or not isinstance(text, StoreAway):
+            return True
+        is_first = text.store not in self._stores_away
+        self._stores_away.add(text.store)
+        return is_first
 
     @property
     def may_show_secrets(self) -> bool:
@@ -107,6 +122,8 @@ class Output:
 
     def note(self, text: str) -> None:
         """Print a message that is not part of the result."""
+        if not self.is_news(text):
+            return
         text = for_user(text)
         if self.as_json:
             self.line("note", {"text": text})
@@ -117,10 +134,12 @@ class Output:
 
     def detail(self, text: str) -> None:
         """Print a note that a person sees only with ``--verbose``. JSON and a log always have it."""
-        if self.verbose or self.as_json or self.as_log:
+        if self.shows_details:
             self.note(text)
 
     def warn(self, text: str) -> None:
+        if not self.is_news(text):
+            return
         text = for_user(text)
         if self.as_json:
             self.line("note", {"text": text, "warning": True})
@@ -150,7 +169,7 @@ class Output:
         elif self.quiet or self.as_log or not sys.stderr.isatty():
             yield NoProgress() if self.quiet else PlainNotes(self)
         else:
-            bar = BarProgress(Terminal(stderr=True))
+            bar = BarProgress(Terminal(stderr=True), self.is_news)
             try:
                 yield bar
             finally:

@@ -41,7 +41,8 @@ class _Speed(TransferSpeedColumn):
 class BarProgress:
     """Shows one bar for each step, on a terminal."""
 
-    def __init__(self, console: Console) -> None:
+    def __init__(self, console: Console, is_news: Callable[[str], bool] = bool) -> None:
+        self._is_news = is_news
         self._console = console
         self._bars: Bars | None = None
         self._task: TaskID | None = None
@@ -63,7 +64,8 @@ class BarProgress:
             self._bars.advance(self._task, amount)
 
     def note(self, text: str) -> None:
-        self._console.print(wrap(f"  {text}", self._console.width), markup=False, soft_wrap=True)
+        if self._is_news(text):
+            self._console.print(wrap(f"  {text}", self._console.width), markup=False, soft_wrap=True)
 
     def close(self, *, failed: bool = False) -> None:
         """Complete the bar of the current step or mark it as failed, and leave its line on the screen."""

@@ -11,6 +11,7 @@ from threefold.engine.recover.plan.histories import WantedHistory
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Target
 from threefold.engine.recover.point.protected_server import ProtectedServer
+from threefold.engine.recover.point.verdict import Verdict
 from threefold.engine.recover.replay.indexes import IndexRebuild
 from threefold.engine.recover.replay.start import Promoted
 from threefold.engine.recover.settings.connections import Connections
@@ -111,3 +112,4 @@ class RecoveryResult:
     manager: Tool | None = None  # the cluster manager of the old server, or Patroni for its bootstrap
     databases_left_out: Sequence[str] = ()
     indexes: IndexRebuild | None = None  # None: this machine is like the old one
+    verdict: Verdict = field(default_factory=Verdict)

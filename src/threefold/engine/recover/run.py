@@ -11,6 +11,7 @@ import os
 import shlex
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
+from dataclasses import asdict
 from typing import Final
 
 from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
@@ -19,6 +20,7 @@ from threefold.engine.recover.placement import Placement, marker_record
 from threefold.engine.recover.plan.log import LogOpener, only_store, open_quorum_log
 from threefold.engine.recover.plan.targets import Pinned
 from threefold.engine.recover.point.point_search import PointSearch
+from threefold.engine.recover.point.verdict import verdict_of
 from threefold.engine.recover.recording_progress import RecordingProgress
 from threefold.engine.recover.replay.completion import (
     unlock,
@@ -155,7 +157,10 @@ async def _recover(
     finished = {"finished": True, "finished_at": clock.now().isoformat(), "isolated": connections.isolated}
     marker = read_marker(destination.into) or {}
     replayed = {name: marker[name] for name in ("replay_end", "segment_size") if pending}  # for reuse/outdated.py
-    destination.mark({**marker_record(plan), **replayed, **finished, **pending})
+    verdict = verdict_of(
+        plan, stop, search.report, progress_log.notes, has_limit=search.has_limit, is_copy=connections.isolated
+    )
+    destination.mark({**marker_record(plan), **replayed, **finished, **pending, "verdict": asdict(verdict)})
     return RecoveryResult(
         snapshot=plan.snapshot.id,
         target=str(target),
@@ -182,6 +187,7 @@ async def _recover(
         manager=files.manager,
         databases_left_out=work.selected.dropped if work.selected else (),
         indexes=indexes,
+        verdict=verdict,
     )
 
 

@@ -9,6 +9,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
+from threefold.kernel.notes import Doubt
 from threefold.kernel.sealed_document import nonce_from
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.degraded import Declaration
@@ -72,12 +73,14 @@ class Declared:
         ``system`` and ``timeline`` are the system identifier and the timeline at the end of the log. A declaration that
         cannot be read gets a warning, too.
         """
-        found = {}
+        found: dict[str, str] = {}
         for key in (each for each in self.active() if degraded.concerns(each, system, timeline)):
             try:
                 found[key] = (await self.read(key)).sentence
             except (Unavailable, Damaged) as error:
-                found[key] = f"changes may be missing: {key} declares it, but {error.message}"
+                found[key] = Doubt(f"changes may be missing: {key} declares it, but {error.message}").because(
+                    "the stores have a record of unprotected work, which cannot be read"
+                )
         return found
 
 

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.notes import Doubt
 from threefold.kernel.sealed_document import DocumentFormat
 from threefold.storage.quorum.period_keys import PERIODS, place_of
 
@@ -56,14 +57,16 @@ class Declaration:
     def sentence(self) -> str:
         """Return the warning that tells the operator which changes may be missing, and why."""
         if self.name.startswith(PERIODS):
-            return (
+            return Doubt(
                 f"commits that returned since {self.moment} may be missing, or lack their files: the guard on "
                 f"{self.host} let work go on unprotected from {self.start}, and the stores have not caught up"
+            ).because(
+                f"work on {self.host} went on unprotected since {self.moment}, and its rows can also lack their files"
             )
-        return (
+        return Doubt(
             f"changes from {self.start} on may be missing: fewer than two stores answered at {self.at}, and the "
             f"changes confirmed since then are on the disk of {self.host}"
-        )
+        ).because(f"the stores were away at {self.moment}, so later commits are on the disk of {self.host}")
 
     @property
     def moment(self) -> str:

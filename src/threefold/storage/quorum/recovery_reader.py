@@ -16,6 +16,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.notes import StoreAway
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.builder import SettledWal, effective_wal
@@ -143,7 +144,7 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     statuses = await _read_statuses(driver, tuple(stores), clock, decisive, min(timeout_s, _FORMAT_TIMEOUT_S))
     found_format = agreed_format(statuses, keyring, decisive)
     members = tuple(statuses.members)
-    notes = [f"{name} does not answer ({why}); the other stores are used" for name, why in statuses.silent.items()]
+    notes = [_away_note(name, why) for name, why in statuses.silent.items()]
     notes += [
         f"{name} has no log (it is new, or was emptied); the other stores are used" for name in statuses.uninitialised
     ]
@@ -179,6 +180,11 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     reader = Reader({name: stores[name] for name in members}, clock, note)
     histories = await read_histories(reader, keyring, found)
     return Extent(found_format, members, found, histories, tuple(notes), declared=declared)
+
+
+def _away_note(store: str, why: str) -> str:
+    """Say that the log is read without this store."""
+    return StoreAway(f"{store} does not answer ({why}); the other stores are used").about(store)
 
 
 async def read_histories(reader: Reader, keyring: Keyring, found: LogState) -> dict[int, bytes]:

@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
+from threefold.kernel.notes import Detail, StoreAway
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.downlink import DOWNLINK, TICK_S, CopyReads
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable
@@ -237,7 +238,7 @@ class Reader:
         for name in names:
             self._measured(name, 2 * hedge / size)
             if not DOWNLINK.is_full:  # there, chance decides which store answers first
-                self._note_once(f"{name} is slow: reading from the other stores")
+                self._note_once(Detail(f"{name} is slow: reading from the other stores"))
 
     def _note_bad_copy(self, key: str, name: str, answer: Gone | Unknown | Damaged) -> None:
         """Tell the user that the store ``name`` had no good copy of an object, and that another store had one."""
@@ -247,7 +248,8 @@ class Reader:
             self._note_once(f"{name} lacks {key} and maybe more: using other stores' copies", about=f"{name} lacks")
         else:
             self._note_once(
-                f"{name} did not return {key} ({answer.reason}): using other stores' copies", about=f"{name} unknown"
+                StoreAway(f"{name} did not return {key} ({answer.reason}): using other stores' copies").about(name),
+                about=f"{name} unknown",
             )
 
     def _note_once(self, sentence: str, *, about: str | None = None) -> None:

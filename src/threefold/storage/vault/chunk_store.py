@@ -17,6 +17,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.notes import StoreAway
 from threefold.kernel.postgres_versions import require_known
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore, Unknown, list_pages
@@ -419,7 +420,8 @@ class Vault:
             """Add one store's listing to the result, or a message if the store does not answer."""
             async for page in list_pages(self.stores[name], prefix, after=after):
                 if isinstance(page, Unknown):
-                    notes.append(f"cannot list {prefix}/ on {self.stores[name].name} ({page.reason})")
+                    text = f"cannot list {prefix}/ on {self.stores[name].name} ({page.reason})"
+                    notes.append(StoreAway(text).about(name))
                     return
                 for listed in page.objects:
                     found.setdefault(listed.key, {})[name] = listed.size

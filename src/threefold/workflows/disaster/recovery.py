@@ -126,6 +126,7 @@ def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedS
             awaited=leader == awaited,
             waits_for_line=leader.waits_for_line,
             confirms_early=_confirms_early(leader),
+            commits_wait=_commits_wait(leader) and parts.settings.source is None,
         )
 
     async def answering() -> str:
@@ -139,6 +140,14 @@ def _confirms_early(leader: LeaderStatus) -> bool:
     """Tell whether the primary confirms commits before the stores have them."""
     problems = leader.commits.problems if leader.commits else ()
     return leader.durability == "async" or any(effect_of(each) is Effect.UNCONFIRMED for each in problems)
+
+
+def _commits_wait(leader: LeaderStatus) -> bool:
+    """Tell whether the primary's last answer was that no commit returns without the stores."""
+    commits = leader.commits
+    if commits is None or commits.answered_s is None or leader.durability == "async":
+        return False
+    return all(effect_of(each) is Effect.BLOCKED for each in commits.problems)
 
 
 def _wal_end(commits: CommitReport | None) -> tuple[datetime, Lsn] | None:

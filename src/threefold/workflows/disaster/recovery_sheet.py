@@ -36,7 +36,6 @@ from threefold.workflows.sheet.stores import (
 )
 
 SHEET: Final = Path("recovery-sheet.html")
-COMPOSE_UP: Final = "docker compose up --detach db threefold threefold-guard"  # `threefold up`, for the image
 IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _COMPOSE_RUN: Final = "docker compose run --rm --no-deps"
 

@@ -10,6 +10,7 @@ from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.notes import Doubt, InResult
 from threefold.postgres.binaries import Binaries
 from threefold.storage.quorum.upgrade_notice import find_notice
 from threefold.storage.stores.store import ObjectStore
@@ -41,8 +42,10 @@ async def check_not_superseded(
         )
     if notice.in_progress and notice.to_major != plan.snapshot.major:
         note(
-            f"{notice.sentence}: this is the last state of PostgreSQL {plan.snapshot.major}; the stores have no "
-            "changes of a cluster that is not accepted yet"
+            Doubt(
+                f"{notice.sentence}: this is the last state of PostgreSQL {plan.snapshot.major}; the stores have no "
+                "changes of a cluster that is not accepted yet"
+            ).because(f"this is the last state of PostgreSQL {plan.snapshot.major}, whose upgrade is not accepted yet")
         )
 
 
@@ -52,7 +55,7 @@ def stopped_note(report: LeaderReport) -> str:
     The leader's last beacon, ``report``, is the only trace of a pg_upgrade that was neither announced nor accepted.
     """
     why = f" ({report.reason})" if report.reason else ""
-    return (
+    return InResult(
         f"the DRaaS server stopped at {report.at.isoformat(' ', 'seconds')}{why}: if the database has changed since, "
         "for example after pg_upgrade, the stores lack those changes"
     )

@@ -17,6 +17,7 @@ from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.notes import Doubt, InResult
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import DRAINED, concerns
@@ -45,6 +46,7 @@ async def note_guard(search: PointSearch, extent: LogExtent, stop: StopPoint) ->
         leads_another = search.chosen is not None and search.chosen.is_earlier_history
         leader = None if leads_another else await search.protected.last_report()
         doubt = await limit_doubt(extent, stop.last_commit, leader, search.vault.clock.now())
+        search.has_limit = bool(doubt)
     else:
         doubt = ""
     if doubt:
@@ -64,12 +66,16 @@ async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderRepor
     declared = await extent.declared.completed()
     after = _last_stored(last, extent.end)
     if declared.limited:
-        return (
+        return InResult(
             f"commits after {after} may be missing: [system] max_wait lets work go on without the stores, and they "
             "cannot show whether it did"
         )
     return (
-        "" if declared.complete else f"unknown whether a guard confirmed commits after {after}: too few stores answer"
+        ""
+        if declared.complete
+        else Doubt(f"unknown whether a guard confirmed commits after {after}: too few stores answer").because(
+            "too few stores answer to show whether work went on without them"
+        )
     )
 
 
@@ -92,13 +98,13 @@ def lost_period(extent: LogExtent, declared: Declared, stop: StopPoint, at: date
         elif recovery and recovery.confirmed_early:
             reason = "its commits did not wait for the stores, or its protection was stopped"
         elif not declared.complete:
-            reason = "too few stores answer to show whether a guard confirmed its commits"
+            reason = "too few stores answer to show whether its work went on without them"
         else:
             continue
-        return (
+        return Doubt(
             f"commits after {_last_stored(stop.last_commit, switch.at)} may be missing at this moment: the log of the "
             f"server of that time ends there, and {reason}"
-        )
+        ).because(f"the log of the server of that time ends there, and {reason}")
     return ""
 
 
@@ -151,8 +157,8 @@ def single_store_note(only: str, end: Lsn) -> str:
 
     A store that was behind looks complete by itself. An entry that only this store has may come from a fenced writer.
     """
-    return (
+    return Doubt(
         f"only {only} was read. It has the log without a gap up to {end}, and every byte that is used is verified. It "
         f"cannot prove that the log ends there: changes that were confirmed while {only} was behind are only on the "
         "other two stores, and its last changes may never have been confirmed"
-    )
+    ).because(f"only {only} was read, and it may have been behind the other stores")

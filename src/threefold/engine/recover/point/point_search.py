@@ -24,6 +24,7 @@ from threefold.engine.recover.point.protected_server import LeaderReport, Protec
 from threefold.engine.recover.point.restore_points import find_restore_point
 from threefold.engine.recover.point.stored_histories import StoredHistories, read_open_fork
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.notes import Doubt
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.storage.stores.store import ObjectStore
@@ -57,6 +58,7 @@ class PointSearch:
     point_snapshot: Summary | None = None  # of the restore point, whose position can repeat in other parts
     point_at: datetime | None = None  # the time of the restore point
     report: LeaderReport | None = None  # the leader's beacon, if the search has read it
+    has_limit: bool = False  # set by doubts.py: max_wait may have let commits return after the log's end
 
     async def find(self, snapshot: str | None) -> tuple[Plan, OpenLog]:
         """Choose the snapshot and the WAL for the target; return that plan, and the opened part of the log.
@@ -128,9 +130,8 @@ class PointSearch:
         """Move a later target back to the fork, and say what the recovery then lacks."""
         target = within_fork(fork, self.target)
         if target != self.target:
-            self.progress.note(
-                f"commits after {iso(fork.parted_at)} may be missing: host {fork.host} went on as an unprotected copy"
-            )
+            reason = f"host {fork.host} went on as an unprotected copy"
+            self.progress.note(Doubt(f"commits after {iso(fork.parted_at)} may be missing: {reason}").because(reason))
         self.target = target
 
     async def _enter(self, history: HistoryChoice, newest: OpenLog) -> tuple[Sequence[Summary], OpenLog]:

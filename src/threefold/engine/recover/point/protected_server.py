@@ -26,6 +26,7 @@ class LeaderReport:
     # An idle leader wrote this beacon while this process waited for it. The next one can take minutes.
     awaited: bool = False
     confirms_early: bool = False  # commits do not wait for the stores, as with durability async
+    commits_wait: bool = False  # the primary is known to let every commit wait for the stores
     waits_for_line: bool = False  # the primary streams, but the log is behind it
 
     @property

@@ -21,6 +21,7 @@ from threefold.engine.recover.machine.needs import with_databases
 from threefold.engine.recover.machine.requirements import Effect
 from threefold.engine.recover.machine.sort_changes import Change, change_of, only_version_differs
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.notes import InResult
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import plural
 from threefold.postgres import text_indexes
@@ -116,7 +117,7 @@ class IndexRebuild:
         if unusable := [each.name for each in self.faults if each.kind == "database"]:
             await self._single.run(next(iter(usable)), [*PREPARE, text_indexes.close_databases(unusable)])
         for sentence in self.outcome():
-            self.progress.note(sentence)
+            self.progress.note(InResult(sentence))
 
     def outcome(self) -> list[str]:
         """Return sentences for the user that say what was rebuilt, and what is still wrong."""

@@ -18,6 +18,7 @@ from urllib.parse import unquote
 
 from threefold.engine.recover.conf_files.settings_files import own_rules
 from threefold.engine.recover.folder.destination import write_durably
+from threefold.kernel.notes import Detail
 from threefold.kernel.progress import Progress
 from threefold.storage.vault.server_record import HBA, IDENT, HbaRule, IdentMapping, ServerRecord
 
@@ -110,7 +111,7 @@ def _hba(folder: Path, progress: Progress, server: ServerRecord) -> str | None:
     if text or not server.role:
         return _WRITTEN + rules
     progress.note(
-        f"pg_hba.conf has the primary's rules, then two that admit {server.role} from this machine by password"
+        Detail(f"pg_hba.conf has the primary's rules, then two that admit {server.role} from this machine by password")
     )
     return _WRITTEN + rules + own_rules(server.role)
 

@@ -24,6 +24,7 @@ from threefold.engine.recover.settings.isolation import (
 from threefold.engine.recover.settings.original_server import Decision, decide, decide_again
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.notes import Detail
 from threefold.kernel.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
@@ -127,16 +128,20 @@ class Connections:
             return dict(severed)
         if not self.isolated:
             self.progress.note(
-                "subscriptions, scheduled jobs and archiving stay as they were, because "
-                f"{self.decision.reason}. If the old server still works, stop one of the two"
+                Detail(
+                    "subscriptions, scheduled jobs and archiving stay as they were, because "
+                    f"{self.decision.reason}. If the old server still works, stop one of the two"
+                )
             )
             return {name: value for name, value in severed.items() if name not in _ARCHIVING}
         if self.decision is PARTIAL:
             self.progress.note("this is a copy with its own system identifier: it cannot take the old server's place")
         elif self.decision is not _DRILL:
             self.progress.note(
-                f"this is a copy, because {self.decision.reason}: it does not connect to other servers by itself. With "
-                "--production it takes the old server's place"
+                Detail(
+                    f"this is a copy, because {self.decision.reason}: it does not connect to other servers by itself. "
+                    "With --production it takes the old server's place"
+                )
             )
         self._record_disabled(
             *(replace(each, enable="", advice=advice) if advice else each for each in switched_off(before))

@@ -20,6 +20,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.notes import Detail
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.postgres.wal.timeline import History, contains, parse_history, timeline_at
@@ -81,7 +82,7 @@ async def record_at(
         too_late = name is not None and any(each > name and each.loaded == _loaded(own) for each in names)
         if name is None or not (too_late or is_newer(name, summary, own)):
             if (name is None or name.loaded != _loaded(own)) and not isinstance(target, Immediate):
-                progress.note(f"{unknown}: the DRaaS server has not recorded whether they changed later")
+                progress.note(f"{unknown}: Threefold has not recorded whether they changed later")
             if own and own.invalid and name:  # the server ran with the rules that it had loaded earlier
                 own = own.with_rules_in_force(await _read(documents, name))
             return replace(own, document=str(name or "")) if own else None
@@ -96,7 +97,10 @@ async def record_at(
         return replace(newer, invalid=())
     if changed := sorted(_changed(own, newer)):
         progress.note(
-            f"these settings changed after the snapshot, and are as loaded at {iso(name.loaded)}: {', '.join(changed)}"
+            Detail(
+                f"these settings changed after the snapshot, and are as loaded at {iso(name.loaded)}: "
+                f"{', '.join(changed)}"
+            )
         )
     return replace(
         newer,

@@ -1,0 +1,42 @@
+"""Notes that also say what kind they are, so that a command can tell a person each fact once. Pure.
+
+Each is a text like any other note. JSON, the log and a receiver that does not know the kinds get all of them.
+"""
+
+from __future__ import annotations
+
+from typing import Self
+
+
+class Detail(str):
+    """A note that needs no action, and reports no fault."""
+
+    __slots__ = ()
+
+
+class InResult(str):
+    """A note whose content the result of the work has too."""
+
+    __slots__ = ()
+
+
+class Doubt(InResult):
+    """A note that a recovery may lack commits. ``reason`` says why in a user's words, as a clause."""
+
+    reason = ""
+
+    def because(self, reason: str) -> Self:
+        """Set the reason, and return the note."""
+        self.reason = reason
+        return self
+
+
+class StoreAway(str):  # noqa: SLOT000 - a subclass of str can have no slot
+    """A note that a request to ``store`` has failed. A store that is away causes one in each step of the work."""
+
+    store = ""
+
+    def about(self, store: str) -> Self:
+        """Set the store's name, and return the note."""
+        self.store = store
+        return self
