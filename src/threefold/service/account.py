@@ -77,8 +77,8 @@ def check_program(runtime: Runtime, account: Account) -> None:
     if problem := run_threefold(runtime, account, "protect", "--help"):
         raise BadInput(
             f"the user {runtime.user} cannot run {runtime.python}: {problem}",
-            hint="install Threefold where all users can read it, and use that command: /usr/bin/python3 -m venv "
-            "/opt/threefold && /opt/threefold/bin/pip install .",
+            hint="install Threefold where all users can read it, as a package (docs/howto/install.md) or with: "
+            "/usr/bin/python3 -m venv /opt/threefold && /opt/threefold/bin/pip install .",
         )
 
 

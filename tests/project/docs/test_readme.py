@@ -8,10 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import ROOT
 from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import application
-from tests.support.docs.terminal import UP, Terminal
+from tests.support.docs.terminal import UP
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.storage.clouds import AZURE, REGION, emulated_clouds
@@ -31,13 +30,12 @@ UNION SELECT 'publication ' || pubname, '' FROM pg_publication"""
 @pytest.mark.long
 async def test_the_readme_protects_and_recovers_an_application() -> None:
     async with application() as (here, shell, words):
-        _check_out(shell)
-        words["pip install"] = "pip install --no-deps --no-build-isolation --no-index --target installed"
         for scheme, store in zip(("s3", "gs", "az"), here.stores.values(), strict=True):
             words[f"{scheme}://acme-dr/crm"] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{store.port}'"
         words["https://chat.example.com"] = f"http://127.0.0.1:{free_port()}"
         words[" --service"] = ""  # tests/system/containers/test_unattended.py runs it with systemd
         guide = Guide("README.md", shell, words)
+        guide.skip("make package")  # tests/system/containers/test_package.py runs it
         before = set(await here.primary.sql(STATE))
 
         async def changed() -> list[str]:
@@ -98,10 +96,3 @@ async def test_the_urls_of_the_readme_work_unchanged(tmp_path: Path) -> None:
             await guide.to("threefold up")
             assert ("offer.txt",) in await here.primary.sql("TABLE documents")
             assert (shell.home / "srv/uploads/contract.txt").read_text() == "signed"
-
-
-def _check_out(shell: Terminal) -> None:
-    """What `pip install .` needs."""
-    for name in ("pyproject.toml", "hatch_build.py", "requirements.lock", "README.md", "LICENSE"):
-        shutil.copy(ROOT / name, shell.home)
-    shutil.copytree(ROOT / "src", shell.home / "src", ignore=shutil.ignore_patterns("__pycache__"))

@@ -65,18 +65,18 @@ RUN groupmod -g 70 postgres && usermod -u 70 postgres && {_SORT_AS_ALPINE}
 ENV FIRST_STATEMENT="{WITHOUT_VERSIONS}"
 """
 # A machine without a network installs from a folder of Debian's packages.
-_WITH_PACKAGES = f"""\
-FROM {IMAGE}-systemd
+_LOCAL_PACKAGES = """\
 WORKDIR /var/local/packages
 RUN echo 'APT::Install-Recommends "false";' > /etc/apt/apt.conf.d/small \\
     && echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast && apt-get update \\
     && apt-get install -y --download-only -o Dir::Cache::Archives="$PWD" locales postgresql-15 python3-venv \\
-    && for file in *.deb; do mv "$file" "${{file%%_*}}.deb"; done \\
+    && for file in *.deb; do mv "$file" "${file%%_*}.deb"; done \\
     && for file in *.deb; do dpkg-deb --field "$file"; stat --printf 'Filename: %n\\nSize: %s\\n' "$file"; \\
         printf 'SHA256: %.64s\\n\\n' "$(sha256sum "$file")"; done > Packages \\
     && echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list && apt-get update
 WORKDIR /
 """
+_WITH_PACKAGES = f"FROM {IMAGE}-systemd\n{_LOCAL_PACKAGES}"
 _SORTS_AS_ALPINE = f"""\
 FROM {IMAGE}-packages
 RUN useradd --system --uid 70 --home-dir /var/lib/postgresql postgres && mkdir /etc/postgresql-common \\
@@ -94,6 +94,13 @@ RUN mkdir /etc/postgresql-common && echo 'create_main_cluster = false' > /etc/po
 _SYSTEMD = f"""\
 FROM {BASE}
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates dbus procps python3 sudo systemd tzdata
+STOPSIGNAL SIGRTMIN+3
+CMD ["/lib/systemd/systemd"]
+"""
+_BARE = f"""\
+FROM {BASE}
+RUN apt-get update && apt-get install -y --no-install-recommends bash-completion dbus procps sudo systemd
+{_LOCAL_PACKAGES}
 STOPSIGNAL SIGRTMIN+3
 CMD ["/lib/systemd/systemd"]
 """
@@ -156,6 +163,12 @@ def new_machine_image() -> str:
     """A Debian host that has no PostgreSQL and no locale, and on which apt can install both."""
     systemd_image()
     return _build_layer("packages", _WITH_PACKAGES)
+
+
+@cache
+def bare_machine_image() -> str:
+    """Like `new_machine_image`, but also without Python and certificate authorities."""
+    return _build_layer("bare", _BARE)
 
 
 @cache
@@ -240,6 +253,7 @@ if __name__ == "__main__":  # builds them before the tests, so that no test's du
             variant_image,
             image_without_crm,
             alpine_image,
+            bare_machine_image,
             old_machine_image,
             redmine_machine_image,
         ):

@@ -14,6 +14,7 @@ from tests.support.containers.ledger import PASSWORD, TABLE, Ledger
 from tests.support.containers.network import Network, network
 from tests.support.containers.podman import attempt, podman, require
 from tests.support.containers.typist import type_command
+from tests.support.docs.pages import commands
 from tests.support.ports import free_port
 from tests.support.waiting import Polls
 
@@ -45,12 +46,19 @@ chmod +x ~/.venv/bin/threefold
 """
 
 
+def readme_with_pip() -> list[str]:
+    """The README's commands for an administrator who installs with pip. test_package.py runs them as they are."""
+    return [INSTALL, *(each.text.removeprefix("sudo ") for each in commands("README.md")[1:])]
+
+
 class Debian:
     """A booted ``image`` with the administrator. ``installation``: the mounted image of Threefold, for `INSTALL`."""
 
     def __init__(self, net: Network, installation: str, role: str, image: str, *options: str) -> None:
         self.net, self.name = net, f"{net.name}_{role}"
         mounts = [f"--volume={installation}/opt/threefold:/opt/threefold:ro", f"--volume={ROOT}/src:/source:ro"]
+        if not installation:
+            mounts = []
         # Without SYS_ADMIN, systemd would leave out the units' mount namespaces.
         rights = ["--cap-add=SYS_ADMIN,DAC_READ_SEARCH", "--systemd=always", "--http-proxy=false"]
         podman("run", "--detach", f"--name={self.name}", f"--network={net.default}", *rights, *mounts, *options, image)

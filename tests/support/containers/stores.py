@@ -20,10 +20,10 @@ wait
 class Stores:
     """``urls``: for the option ``--store``, the address that stands for each of the manual's three."""
 
-    def __init__(self, net: Network, prefix: str = "crm", image: str = "") -> None:
+    def __init__(self, net: Network, prefix: str = "crm", image: str = "", *more_options: str) -> None:
         self.container = f"{net.name}_stores"
         options = [f"--name={self.container}", f"--network={net.default}", "--entrypoint=sh"]
-        podman("run", "--detach", *options, image or threefold_image(), "-c", _SERVE)
+        podman("run", "--detach", *options, *more_options, image or threefold_image(), "-c", _SERVE)
         server = f"s3://acme-dr/{prefix}?allow_http=true&endpoint=http://{address_of(self.container)}"
         self.urls = {
             f"{scheme}://acme-dr/{prefix}": f"'{server}:910{number}&provider=p{number}'"

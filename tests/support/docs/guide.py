@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from tests.support.docs.pages import Command, commands, programs
 from tests.support.docs.terminal import FOLDERS, TIMEOUT_S, Terminal, Typed
@@ -48,7 +49,7 @@ class Guide:
         self.words = {**_this_machine(shell), **(words or {})}
         self._page = page
         self._shell = shell
-        self._left = [command for command in commands(page) if not why_not_run(command)]
+        self._left = [_without_sudo(command) for command in commands(page) if not why_not_run(command)]
 
     async def to(self, beginning: str) -> None:
         """Run all commands before the next one that begins so."""
@@ -102,6 +103,11 @@ class Guide:
         command = self._left.pop(0)
         written = "|".join(re.escape(each) for each in sorted(self.words, key=len, reverse=True))
         return command, re.sub(written, lambda found: self.words[found[0]], command.text)
+
+
+def _without_sudo(command: Command) -> Command:
+    """The terminal's user owns all files. tests/system/containers/test_package.py types sudo."""
+    return replace(command, text=re.sub(r"^sudo (?=threefold )", "", command.text))
 
 
 def _this_machine(shell: Terminal) -> dict[str, str]:

@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.containers.images import WITHOUT_VERSIONS, new_machine_image, old_machine_image
 from tests.support.containers.ledger import PASSWORD, ROWS_BY_INDEX, SORT_ORDER, TABLE, Ledger
-from tests.support.containers.machine import INSTALL, Debian, mounted_threefold
+from tests.support.containers.machine import INSTALL, Debian, mounted_threefold, readme_with_pip
 from tests.support.containers.network import Network, address_of, network
 from tests.support.containers.podman import podman
 from tests.support.containers.stores import KEYS, Stores, key_answers
-from tests.support.docs.pages import commands, commands_of_sheet
+from tests.support.docs.pages import commands_of_sheet
 from tests.support.service.host import http_get
 
 pytestmark = [pytest.mark.extra, pytest.mark.podman]
@@ -49,7 +49,7 @@ def _protect_and_destroy(net: Network, installation: str, stores: Stores) -> tup
     assert crm.sql(SORT_ORDER) == [("en_US.utf8", "B")]
     for _ in range(30):
         crm.order()
-    script = "\n".join(each.text for each in commands("README.md")[:3]).replace("pip install .", INSTALL)
+    script = "\n".join(readme_with_pip()[:3])
     script = re.sub("|".join(stores.urls), lambda found: stores.urls[found[0]], script)
     print(output := old.user(re.sub(r"--alert-webhook \S+", "", script), KEYS))
     old.wait_until_protected()

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.support.containers.images import threefold_image
-from tests.support.containers.machine import INSTALL, USER, Machine, machine
+from tests.support.containers.machine import INSTALL, USER, Machine, machine, readme_with_pip
 from tests.support.containers.network import address_of, log, wait_for_log
 from tests.support.containers.podman import podman
 from tests.support.containers.stores import KEYS, Stores
@@ -57,9 +57,9 @@ class Site:
         podman("run", "--detach", *options, threefold_image(), "-c", _WEBHOOK)
         wait_for_log(self._hook, "listening")
         hook = f"http://{address_of(self._hook)}:8000"
-        words = {"pip install .": INSTALL, "30s": max_wait, "https://chat.example.com": hook, **self._stores.urls}
+        words = {"30s": max_wait, "https://chat.example.com": hook, **self._stores.urls}
         # This machine keeps its settings. test_another_machine.py gets them from the stores.
-        self.left = [command.text for command in commands("README.md") if "--from-stores" not in command.text]
+        self.left = [text for text in readme_with_pip() if "--from-stores" not in text]
         for word, replacement in words.items():
             self.left = [text.replace(word, replacement) for text in self.left]
 

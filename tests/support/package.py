@@ -1,0 +1,53 @@
+"""Builds the packages of this source once for each test process. The stages stay in a cache for the next run."""
+
+from __future__ import annotations
+
+import atexit
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from functools import cache
+from pathlib import Path
+
+from tools.package.formats import write_debian
+
+from tests.support import ROOT
+from tests.support.certificates import system_environment
+from tests.support.service.clean_root import CACHE
+
+NEWER = "99.0.0"
+
+
+@cache
+def packages() -> Path:
+    """A folder with the result of `make package` in dist/, the archive's files in unpacked/, and a .deb of `NEWER`.
+
+    THREEFOLD_TEST_PACKAGES names a folder that stays. If it exists, it is used as it is.
+    """
+    if kept := os.environ.get("THREEFOLD_TEST_PACKAGES"):
+        folder = Path(kept)
+    else:
+        folder = Path(tempfile.mkdtemp(prefix="tf-packages-", dir="/var/tmp"))
+        atexit.register(shutil.rmtree, folder)
+    if not (folder / "dist").exists():
+        _build(folder)
+    return folder
+
+
+def _build(folder: Path) -> None:
+    CACHE.mkdir(parents=True, exist_ok=True)
+    options = f"ARGS=--fast --cache {CACHE}/package --into {folder}/dist"
+    with (CACHE / "package.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        command = ["make", "package", f"PYTHON={sys.executable}", options]
+        subprocess.run(command, cwd=ROOT, env=system_environment(), check=True)
+    folder.chmod(0o755)
+    script = f"""
+    mkdir unpacked; tar -xf dist/*.tar.gz -C unpacked --strip-components 1; cp -al unpacked newer; cd newer
+    sed -i 's/.*/{NEWER}/' THREEFOLD_VERSION libraries/threefold/kernel/version.txt
+    """
+    subprocess.run(["sh", "-ec", script], cwd=folder, check=True)
+    write_debian(folder / "newer", NEWER, fast=True)
