@@ -338,6 +338,8 @@ def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, 
         ("at least 5s", ""),
         ("alerts go?", "chat.example"),
         ("not an http or https URL", "http://127.0.0.1:1/secret-path"),
+        ("this heartbeat", "monitor"),
+        ("not an http or https URL", "http://127.0.0.1:1/beat"),
     ]
     dsn = f"postgresql://app@127.0.0.1:{primary.server.port}/redmine_default"
     ours, theirs = pty.openpty()
@@ -371,3 +373,5 @@ def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, 
     assert settings.system.max_wait.total_seconds() == 30
     assert settings.secret(settings.alerts.webhook) == "http://127.0.0.1:1/secret-path"
     assert "webhook: the test failed" in shown
+    assert settings.secret(settings.alerts.heartbeat) == "http://127.0.0.1:1/beat"
+    assert "would tell nobody" in shown

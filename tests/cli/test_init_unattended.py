@@ -8,11 +8,15 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tests.support.monitoring.phones import GOTIFY_TOKEN, ntfy, published, push_server
 from tests.support.monitoring.receivers import mail_server, webhook
+from tests.support.plain_output import assert_plain
 from tests.support.ports import free_port
+from threefold.assembly.bootstrap.alerts import connection_tests
 from threefold.assembly.settings.sections import load
+from threefold.assembly.settings.storable import storable_tables
 from threefold.cli.main import make_app
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Unavailable
 
 
 def init(folder: Path, *options: str) -> dict:
@@ -44,6 +48,41 @@ def test_an_invalid_option_creates_nothing(tmp_path: Path, options: list[str], w
     with pytest.raises(BadInput, match=words):
         init(tmp_path / "dr", *options)
     assert not (tmp_path / "dr").exists()
+
+
+def alerts(config: Path, *words: str) -> str:
+    arguments = ["alerts", *words, "--config", str(config)]
+    return CliRunner().invoke(make_app("alerts"), arguments, catch_exceptions=False).output
+
+
+def test_a_receiver_and_a_heartbeat_are_added_later(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    said = CliRunner().invoke(make_app("init"), ["init", str(tmp_path / "dr"), "--port", str(free_port(10))]).output
+    assert_plain(said, whole=["would tell nobody", "threefold alerts set"])
+    config = tmp_path / "dr/threefold.toml"
+    with pytest.raises(BadInput, match="invalid --phone: Telegram needs"):
+        alerts(config, "set", "--phone", "tgram://1:a")
+    with push_server() as server:
+        server.is_busy = True
+        with pytest.raises(Unavailable, match="the settings are saved"):
+            alerts(config, "set", "--webhook", server.gotify)
+        server.is_busy = False
+        assert "would tell nobody" in alerts(config, "set", "--heartbeat", server.url)
+        assert "phone: accepted" in alerts(config, "test")
+    settings = load(config)
+    assert (settings.secret(settings.alerts.heartbeat), settings.alerts.webhook) == (server.url, None)
+    assert GOTIFY_TOKEN not in config.read_text()
+    assert GOTIFY_TOKEN not in str(storable_tables(f'[alerts]\nphone = "{server.gotify}"', settings, ()))
+    with pytest.raises(Unavailable, match="refused"):
+        connection_tests(settings)["phone"]()
+
+
+@pytest.mark.extra
+def test_an_own_ntfy_server_that_is_given_as_a_webhook_becomes_the_phone(tmp_path: Path) -> None:
+    with ntfy(tmp_path) as server:
+        done = init(tmp_path / "dr", "--alert-webhook", f"http://{server}/open")
+        assert done["receivers"] == [{"name": "phone", "delivered": True, "reason": ""}]
+        assert published(server, "open")[-1]["title"] == "crm: test message"
 
 
 def test_a_limit_is_refused_where_waiting_commits_are_the_fence(tmp_path: Path) -> None:

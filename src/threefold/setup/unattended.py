@@ -14,11 +14,14 @@ from threefold.assembly.settings.alerts import REFERENCE_PREFIXES, Alerts
 from threefold.assembly.settings.values import wait_limit
 from threefold.kernel.errors import BadInput
 from threefold.kernel.loopback import is_loopback
+from threefold.kernel.phone_address import EXAMPLES, names_phone
 from threefold.kernel.text_file import plain_blanks
 from threefold.setup.init_database.dialogue import Dialogue
 
+URL_KEYS: Final = ("phone", "webhook", "heartbeat")
 _PROPOSED: Final = "30s"
 _OPTIONS: Final = {
+    "phone": "--alert-phone",
     "webhook": "--alert-webhook",
     "email": "--alert-email",
     "smtp_server": "--smtp-server",
@@ -40,19 +43,24 @@ class Unattended:
     smtp_user: str | None = None
     smtp_password: str | None = field(default=None, repr=False)
     heartbeat: str | None = None
+    phone: str | None = field(default=None, repr=False)
 
     def system_line(self) -> str:
         """The line for [system], if there is a choice."""
         return "" if self.max_wait is None else f"max_wait = {json.dumps(plain_blanks(self.max_wait).strip())}\n"
 
+    def alerts_keys(self) -> dict[str, Any]:
+        """Return the keys for [alerts]. They refer to the files of `secrets`."""
+        return self._alerts() | {key: f"file:secrets/alerts.{key}" for key in self._secret_values()}
+
     def alerts_table(self) -> str:
-        """The section [alerts], if there is a receiver. It refers to the files of `secrets`."""
-        values = self._alerts() | {key: f"file:secrets/alerts.{key}" for key in self._secret_values()}
+        """The section [alerts], if there is a receiver."""
+        values = self.alerts_keys()
         lines = "".join(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items())
         return f"\n[alerts]\n{lines}" if lines else ""
 
     def secrets(self) -> dict[str, str]:
-        """By the name of their file. The URL of a webhook or a heartbeat is a secret too."""
+        """By the name of their file. The address of a phone, a webhook or a heartbeat is a secret too."""
         return {f"alerts.{key}": value for key, value in self._secret_values().items()}
 
     def check(self) -> None:
@@ -72,6 +80,7 @@ class Unattended:
     def _alerts(self) -> dict[str, Any]:
         plain = self.smtp_server and not self.smtp_user and is_loopback(self.smtp_server)
         values = {
+            "phone": self.phone,
             "webhook": self.webhook,
             "email": list(self.email),
             "smtp_server": self.smtp_server,
@@ -82,7 +91,7 @@ class Unattended:
         return {key: value for key, value in values.items() if value}
 
     def _secret_values(self) -> dict[str, str]:
-        urls = {key: url for key, url in (("webhook", self.webhook), ("heartbeat", self.heartbeat)) if url}
+        urls = {key: url for key, url in self._alerts().items() if key in URL_KEYS}
         found = {key: plain_blanks(url).strip() for key, url in urls.items() if not url.startswith(REFERENCE_PREFIXES)}
         return found | ({"smtp_password": self.smtp_password} if self.smtp_password else {})
 
@@ -90,7 +99,15 @@ class Unattended:
 def from_options(given: Unattended) -> Unattended:
     """Add the mail server's password from the environment, and check all. Raises BadInput."""
     given = replace(given, smtp_password=os.environ.get("SMTP_PASSWORD") if given.smtp_user else None)
+    given = _with_phone_recognised(given)
     given.check()
+    return given
+
+
+def _with_phone_recognised(given: Unattended) -> Unattended:
+    """Take a webhook at ntfy, Gotify or Telegram as the phone: those show JSON as it is, or refuse it."""
+    if given.webhook and not given.phone and names_phone(plain_blanks(given.webhook).strip()):
+        return replace(given, phone=given.webhook, webhook=None)
     return given
 
 
@@ -105,15 +122,35 @@ def completed(given: Unattended, dialogue: Dialogue, *, may_limit: bool = True) 
         )
         question = f'How long may a save wait? A duration, or "forever" [{_PROPOSED}]'
         given = _until_valid(dialogue, lambda: replace(given, max_wait=dialogue.ask(question) or _PROPOSED))
-    if not (given.webhook or given.email):
-        given = _until_valid(dialogue, lambda: _with_receiver(given, dialogue))
+    return with_receivers(given, dialogue)
+
+
+def with_receivers(given: Unattended, dialogue: Dialogue, default: str = "none") -> Unattended:
+    """Ask where alerts go, and for a heartbeat, unless that is given. ``default`` says what no answer means."""
+    if not (given.webhook or given.email or given.phone):
+        dialogue.say("Alerts can go to an e-mail address, to a webhook's URL, or to a phone:")
+        for service, example in EXAMPLES.items():
+            dialogue.say(f"  {service:10}{example}")
+        given = _until_valid(dialogue, lambda: _with_receiver(given, dialogue, default))
+    if not given.heartbeat:
+        dialogue.say(
+            "A lost machine cannot send an alert. So Threefold calls a monitor elsewhere, such as Healthchecks or "
+            "Uptime Kuma, which tells you when the calls end."
+        )
+        question = f"The URL for this heartbeat [{default}]"
+        given = _until_valid(dialogue, lambda: replace(given, heartbeat=_optional(dialogue.ask(question)) or None))
     return given
 
 
-def _with_receiver(given: Unattended, dialogue: Dialogue) -> Unattended:
-    answer = dialogue.ask("Where do alerts go? An e-mail address, or a webhook's URL [nowhere]")
+def _optional(answer: str) -> str:
+    """Return "" for an answer that declines in words."""
+    return "" if answer.lower() in {"n", "no", "none", "nowhere", "unchanged"} else answer
+
+
+def _with_receiver(given: Unattended, dialogue: Dialogue, default: str) -> Unattended:
+    answer = _optional(dialogue.ask(f"Where do alerts go? [{default}]"))
     if "://" in answer or "@" not in answer:
-        return replace(given, webhook=answer or None)
+        return _with_phone_recognised(replace(given, webhook=answer or None))
     server = dialogue.ask("The mail server, as HOST:PORT")
     user = dialogue.ask("Its user [no login]") or None
     password = dialogue.ask("Its password", secret=True) if user else None

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import contextvars
+import socket
+from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.assembly.settings.sections import load
 from threefold.cli.shared import common
 from threefold.cli.shared.output import Output
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold.kernel.keys import Keyring
 from threefold.operations.drill.reports.schedule import History
+from threefold.operations.upgrade.registration import register
 from threefold.workflows.status import setup_list
 from threefold.workflows.status.health import setup_of
+from threefold.workflows.status.outside_watch import has_outside_heartbeat, sentinel_hosts
 from threefold.workflows.status.setup_list import Host, SetupItem, decide
 
 CLOUDS = ('url = "s3://a"', 'url = "gs://b"', 'url = "az://c"')
@@ -32,6 +40,7 @@ def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:
     assert {key: item.done for key, item in items.items()} == {
         "reboot": False,
         "alerts": False,
+        "watch": False,
         "stores": True,
         "drill": False,
     }
@@ -62,7 +71,7 @@ def test_a_limit_on_the_wait_needs_the_guard_at_boot(tmp_path: Path) -> None:
     [
         ((LOCAL.format(1), LOCAL.format(2), CLOUDS[2]), "S1 and S2 are on this machine"),
         (('url = "s3://a"', 'url = "s3://b"', 'url = "s3://c"'), "S1, S2 and S3 are at aws"),
-        (('url = "s3://a"\nregion = "eu-west-1"', CLOUDS[0], LOCAL.format(1)), "No two stores share"),
+        (('url = "s3://a"\nregion = "eu-west-1"', CLOUDS[0], LOCAL.format(1)), "different addresses"),
     ],
 )
 def test_two_stores_in_one_place_are_not_independent(tmp_path: Path, stores: tuple[str, ...], text: str) -> None:
@@ -73,7 +82,43 @@ def test_a_store_that_does_not_answer_is_replaced_before_a_survivor(tmp_path: Pa
     _items(tmp_path, Host(), tuple(map(LOCAL.format, (1, 2, 3))))
     config = tmp_path / "threefold.toml"
     for silent, command in {"": "replace S3", "S2": "replace S2", "S1 S2": "status", "S1 S2 S3": "status"}.items():
-        assert f"store {command}" in decide(load(config), config, Host(), [], None, silent=silent.split())[2].command
+        assert f"store {command}" in decide(load(config), config, Host(), [], None, silent=silent.split())[3].command
+
+
+@pytest.mark.parametrize(
+    ("host", "receivers", "done"),
+    [
+        (Host(), ["phone", "heartbeat"], False),
+        (Host(has_outside_heartbeat=True), ["heartbeat"], True),
+        (Host(has_outside_heartbeat=None), ["heartbeat"], None),
+        (Host(watchers=("far",)), ["phone"], True),
+        (Host(watchers=("far",)), [], False),
+        (Host(watchers=("far",), is_container=True), ["phone"], None),
+        (Host(watchers=None), ["phone"], None),
+    ],
+)
+def test_the_loss_tells_nobody_until_something_outside_watches(tmp_path, host, receivers, done) -> None:
+    _items(tmp_path, host)
+    config = tmp_path / "threefold.toml"
+    item = decide(load(config), config, host, receivers, None)[2]
+    assert (item.done, "would tell nobody" in item.text) == (done, done is False)
+
+
+@pytest.mark.parametrize("host", ["localhost", "127.0.1.1:3001", "[::1]", "0.0.0.0", "OWN", "203.0.113.9"])
+def test_a_heartbeat_on_this_machine_does_not_count(tmp_path: Path, host: str) -> None:
+    _items(tmp_path, Host(), system=f'[alerts]\nheartbeat = "http://{host.replace("OWN", socket.gethostname())}/a"')
+    assert has_outside_heartbeat(load(tmp_path / "threefold.toml")) is (host == "203.0.113.9")
+
+
+async def test_only_a_sentinel_that_has_registered_recently_counts(tmp_path: Path) -> None:
+    _items(tmp_path, Host(), system='[alerts]\nphone = "env:PHONE"')
+    stores, keyring, clock = {name: MemoryStore(name) for name in "abc"}, Keyring(b"k" * 32), SystemClock()
+    parts = SimpleNamespace(settings=load(tmp_path / "threefold.toml"), stores=stores, keyring=keyring, clock=clock)
+    for role, hosts in (("protect", ()), ("sentinel", (socket.gethostname(),))):
+        await register(role, stores, keyring, clock)
+        assert await sentinel_hosts(parts) == hosts
+    parts.clock = SimpleNamespace(now=lambda: clock.now() + timedelta(hours=1))
+    assert await sentinel_hosts(parts) == ()
 
 
 def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:

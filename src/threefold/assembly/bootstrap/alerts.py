@@ -15,14 +15,16 @@ from threefold.assembly.settings.values import is_address
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.oauth import Tokens
+from threefold.kernel.phone_address import phone_address
 from threefold.operations.monitoring.channels import Channel, deliver
 from threefold.operations.monitoring.mail import MailServer
 from threefold.operations.monitoring.messages import Message, trial_message
+from threefold.operations.monitoring.phone import Phone
 from threefold.operations.monitoring.webhook import Webhook
 
 
-def channels_of(settings: Settings) -> dict[str, Channel]:
-    """The webhook, and one channel for each e-mail address, so that a rejected address does not affect the others."""
+def channels_of(settings: Settings, on_ntfy: Callable[[], None] | None = None) -> dict[str, Channel]:
+    """Build the channels. Each e-mail address has its own, so that a rejected address does not affect the others."""
     tokens = _tokens(settings)
 
     def mail(recipient: str, message: Message, now: datetime) -> None:
@@ -30,20 +32,22 @@ def channels_of(settings: Settings) -> dict[str, Channel]:
 
     channels: dict[str, Channel] = {address: partial(mail, address) for address in settings.alerts.email}
     if (webhook := settings.alerts.webhook) is not None:
-        channels["webhook"] = lambda message, now: _webhook(settings, webhook).send(message, now)
+        channels["webhook"] = lambda message, now: _webhook(settings, webhook, on_ntfy).send(message, now)
+    if (phone := settings.alerts.phone) is not None:
+        channels["phone"] = lambda message, _: _phone(settings, phone).send(message)
     return channels
 
 
 def receivers_of(settings: Settings) -> list[str]:
     """Name the receivers that learn of a fault, without their secrets."""
     alerts = settings.alerts
-    messages = [*alerts.email, *(["webhook"] if alerts.webhook else [])] if alerts.faults else []
+    messages = list(channels_of(settings)) if alerts.faults else []
     return [*messages, *(["heartbeat"] if alerts.heartbeat else [])]
 
 
-async def send_trial(settings: Settings) -> dict[str, str]:
-    """Send a test message. Returns for each receiver why it failed, or ""."""
-    channels, clock = channels_of(settings), SystemClock()
+async def send_trial(settings: Settings, on_ntfy: Callable[[], None] | None = None) -> dict[str, str]:
+    """Send a test message. Returns for each receiver why it failed, or "". For ``on_ntfy``, see `Webhook`."""
+    channels, clock = channels_of(settings, on_ntfy), SystemClock()
     message = trial_message(settings.system.name, clock.new_id(), socket.gethostname())
     answers = await asyncio.gather(*(deliver(channel, message, clock.now()) for channel in channels.values()))
     return dict(zip(channels, answers, strict=True))
@@ -68,11 +72,15 @@ def unreadable_secrets(settings: Settings) -> dict[str, ThreefoldError]:
     readers["heartbeat"] = partial(heartbeat_url, settings)
     if alerts.webhook is not None:
         readers["webhook"] = partial(_webhook, settings, alerts.webhook)
+    if alerts.phone is not None:
+        readers["phone"] = partial(_phone, settings, alerts.phone)
     errors = {}
     for receiver, read in readers.items():
         try:
             read()
         except ThreefoldError as error:
+            if isinstance(error, BadInput):
+                error.hint = f"{error.hint}; `threefold alerts set` asks for it"
             errors[receiver] = error
     return errors
 
@@ -93,6 +101,8 @@ def connection_tests(settings: Settings) -> dict[str, Callable[[], None]]:
     tests: dict[str, Callable[[], None]] = {address: partial(mail, address) for address in settings.alerts.email}
     if (webhook := settings.alerts.webhook) is not None:
         tests["webhook"] = lambda: _webhook(settings, webhook).try_connection()
+    if (phone := settings.alerts.phone) is not None:
+        tests["phone"] = lambda: _phone(settings, phone).try_connection()
     return tests
 
 
@@ -100,14 +110,22 @@ def _url(settings: Settings, key: str, address: str) -> str:
     try:
         return is_address(settings.secret(address).strip()) if address.startswith(REFERENCE_PREFIXES) else address
     except ValueError:
-        hint = "store a URL like https://chat.example/hooks/abc there"
+        hint = "it needs a URL like https://chat.example/hooks/abc"
         raise BadInput(f"invalid [alerts] {key}: {address} is not an http or https URL", hint=hint) from None
 
 
-def _webhook(settings: Settings, address: str) -> Webhook:
+def _phone(settings: Settings, address: str) -> Phone:
+    try:
+        return Phone(phone_address(settings.secret(address) if address.startswith(REFERENCE_PREFIXES) else address))
+    except ValueError as error:
+        reason, _, hint = str(error).partition("; ")
+        raise BadInput(f"invalid [alerts] phone: {reason}", hint=hint) from None
+
+
+def _webhook(settings: Settings, address: str, on_ntfy: Callable[[], None] | None = None) -> Webhook:
     url = _url(settings, "webhook", address)
     secret = settings.secret(settings.alerts.secret) if settings.alerts.secret else None
-    return Webhook(url, secret, settings.alerts.webhook_format)
+    return Webhook(url, secret, settings.alerts.webhook_format, on_ntfy)
 
 
 def _tokens(settings: Settings) -> Tokens | None:

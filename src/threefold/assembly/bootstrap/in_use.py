@@ -23,6 +23,7 @@ def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, s
         return {}
     used = {f"[{name}]": repr(getattr(settings, name)) for name in _SECTIONS[role]}
     used |= {f"store {each.name}": repr(each.model_copy(update={"replaces": None})) for each in settings.store}
+    used["[alerts]"] += settings.alerts.phone or ""  # not in the repr, so the digests of earlier releases stay equal
     used["[system]"] = repr(settings.system.model_copy(update={"accept": ()}))
     used["the master key"] = f"{keyring.key_id} {keyring.newest}"
     used[FOLDER] = str(settings.folder)

@@ -11,12 +11,20 @@ from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from threefold.assembly.settings.mail_oauth import OAuth, check_logins
 from threefold.assembly.settings.values import Duration, Reference, Section, clean, is_address, is_reference
+from threefold.kernel.phone_address import phone_address
 
 REFERENCE_PREFIXES = ("env:", "file:")
 
 
 def _is_webhook(text: str) -> str:
     return is_reference(text) if text.startswith(REFERENCE_PREFIXES) else is_address(text)
+
+
+def _is_phone(text: str) -> str:
+    if text.startswith(REFERENCE_PREFIXES):
+        return is_reference(text)
+    phone_address(text)
+    return text
 
 
 def _is_mailbox(text: str) -> str:
@@ -46,6 +54,12 @@ Receiver = Annotated[str, AfterValidator(_is_webhook), BeforeValidator(clean)]
 class Alerts(Section):
     """Messages about faults of the protection, and about mass changes (`threefold records watch`)."""
 
+    phone: Annotated[str, AfterValidator(_is_phone), BeforeValidator(clean)] | None = Field(
+        default=None,
+        repr=False,
+        description="The address of ntfy, Gotify or Telegram that receives each alert, best by reference. "
+        "Absent: none.",
+    )
     webhook: Receiver | None = Field(
         default=None,
         description="The URL that receives each alert as a POST with JSON. Give a URL that contains a secret by "

@@ -2,7 +2,7 @@
 
 A holder of the master key and one store must not gain the other two. So the copy has references, and never what they
 refer to. It has no comments. A value that contains an access key all the same, such as a drill's command, is replaced
-by `WITHHELD`, and so is a value with a password in a URL.
+by `WITHHELD`, and so is a value with a password in a URL, and the address of a phone.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from pydantic_settings import EnvSettingsSource
 
+from threefold.assembly.settings.alerts import REFERENCE_PREFIXES
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.toml_tables import Tables, with_keys_switched_on
 from threefold.kernel.errors import ThreefoldError
@@ -94,6 +95,8 @@ def _without_secrets(value: Any, key: str, spellings: Collection[str]) -> Any:
         return [_without_secrets(each, key, spellings) for each in value]
     if not isinstance(value, str):
         return value
+    if key == "phone" and not value.startswith(REFERENCE_PREFIXES):
+        return WITHHELD
     text = _without_dsn_secrets(value) if key == "dsn" else value
     return WITHHELD if _has_secret(text, spellings) or _LOGIN_IN_URL.search(text) else text
 

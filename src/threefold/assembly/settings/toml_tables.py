@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -65,6 +66,46 @@ def with_keys_switched_on(text: str) -> Tables:
     with suppress(tomllib.TOMLDecodeError):
         return tomllib.loads(re.sub(f"^{OFF}", "", text, flags=re.MULTILINE))
     return tomllib.loads(text)
+
+
+def switched_on(text: str, paths: Collection[KeyPath], values: Mapping[KeyPath, object]) -> str:
+    """Switch on the keys and tables at ``paths``. Those of their keys that are in ``values`` get a new value."""
+    lines = []
+    for path, line in _off_paths(text):
+        if path in values:
+            lines.append(f"{_key(str(path[-1]))} = {value_text(values[path])}")
+        else:
+            lines.append(line.removeprefix(OFF) if _is_below(path, paths) else line)
+    return "\n".join(lines)
+
+
+def without_off(text: str, paths: Collection[KeyPath]) -> str:
+    """Delete the keys and tables at ``paths`` that are switched off."""
+    return "\n".join(line for path, line in _off_paths(text) if not _is_below(path, paths))
+
+
+def off_paths(text: str) -> set[KeyPath]:
+    """Return the paths of the keys and tables that are switched off."""
+    return {path for path, _ in _off_paths(text) if path}
+
+
+def _is_below(path: KeyPath, parents: Collection[KeyPath]) -> bool:
+    return any(path[: len(parent)] == parent for parent in parents)
+
+
+def _off_paths(text: str) -> Iterator[tuple[KeyPath, str]]:
+    """Yield each line, after the path of its key or table. The path is empty unless the line is switched off."""
+    table: KeyPath = ()
+    entries: Counter[str] = Counter()
+    for line in text.split("\n"):
+        content = line.removeprefix(OFF)
+        if header := re.match(r"\s*(\[\[?)([^\]]+)\]", content):
+            table = tuple(header[2].strip().split("."))
+            if header[1] == "[[":
+                table = (*table, entries[header[2]])
+                entries[header[2]] += 1
+        path = table if header else (*table, content.partition("=")[0].strip(' "'))
+        yield (path if line.startswith(OFF) else ()), line
 
 
 def with_value(text: str, section: str, key: str, value: object) -> str:

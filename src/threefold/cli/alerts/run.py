@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from importlib.resources import files
 
 import typer
@@ -24,12 +25,15 @@ async def send_test(given: TestOptions) -> None:
     if settings.alerts.heartbeat:
         output.note("the heartbeat is not tested: a call would say that the system is protected")
     if not channels:
-        raise BadInput("[alerts] has no receiver", hint=f"set webhook, or email and smtp_server, in {given.config}")
+        raise BadInput("[alerts] has no receiver", hint="to choose one: threefold alerts set")
     if not settings.alerts.faults:
         output.warn("[alerts] faults is false: only mass changes are reported")
     output.note(f"sending to {plural(len(channels), 'receiver')}")
-    reasons = await send_trial(settings)
-    output.result(
+    is_ntfy = threading.Event()
+    reasons = await send_trial(settings, is_ntfy.set)
+    if is_ntfy.is_set():
+        output.note("ntfy shows a webhook as JSON. For readable alerts, give its address again: threefold alerts set")
+    output.report(
         {"receivers": [{"name": name, "delivered": not why, "reason": why} for name, why in reasons.items()]},
         *(
             f"{name}: [red]failed:[/] {escape(why)}" if why else f"{name}: [green]accepted[/]"
@@ -39,7 +43,8 @@ async def send_test(given: TestOptions) -> None:
     )
     if failed := sum(map(bool, reasons.values())):
         raise Unavailable(
-            f"{plural(failed, 'receiver')} did not accept the message", hint=f"check [alerts] in {given.config}"
+            f"{plural(failed, 'receiver')} did not accept the message",
+            hint="if its address or login is wrong: threefold alerts set",
         )
 
 

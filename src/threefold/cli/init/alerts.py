@@ -1,41 +1,85 @@
-"""Tests the receivers of a new folder, and says what happens when its protection fails."""
+"""Tests the receivers that were just chosen, and says what happens when the protection fails."""
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
-from shlex import quote
 from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.alerts import send_trial
-from threefold.assembly.settings.sections import load
+from threefold.assembly.bootstrap.alerts import channels_of, send_trial
+from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.terminal import wrapped
 from threefold.cli.shared.common import execute
+from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
-from threefold.kernel.words import exact_duration
+from threefold.kernel.errors import BadInput
+from threefold.kernel.words import exact_duration, together
+from threefold.setup.settings_change import set_receivers
+from threefold.setup.unattended import Unattended
+from threefold.workflows.status.outside_watch import has_outside_heartbeat
 
 
-def tried_choices(config: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
+def tried_choices(config: Path, given: Unattended, output: Output) -> tuple[dict[str, Any], list[str]]:
     """Send a test to each receiver. Returns the facts and the lines for the result; a failure is only reported."""
+    use_settings(config)
+    reasons = try_receivers(config, given, output)
     settings = load(config)
     limit = settings.system.max_wait
-    reasons = execute(send_trial(settings), output) if settings.alerts.webhook or settings.alerts.email else {}
-    wait = "Commits wait until the protection is back, however long. `threefold guard --now` ends that."
+    wait = "Saves wait until the protection is back, or you release them."
     if limit is not None:
-        wait = (
-            f"Commits wait for {exact_duration(limit.total_seconds())}. Then work goes on unprotected, with an alert."
-        )
-    lines = [escape(wrapped(wait, "on a fault"))]
-    for name, why in reasons.items():
-        failed = (
-            f"{name}: the test failed: {why}. Correct [alerts], then: threefold alerts test -c {quote(str(config))}"
-        )
-        text = escape(wrapped(failed if why else f"{name}: a test was sent; check that it has arrived", "alerts"))
-        lines.append(f"[yellow]{text}[/]" if why else text)
+        wait = f"Saves wait for {exact_duration(limit.total_seconds())}. Then work goes on unprotected."
+    lines = [wrapped(wait, "on a fault"), *receiver_lines(reasons)]
+    if not reasons:
+        lines.append(_warning("go nowhere", "alerts"))
+    lines.append(heartbeat_line(settings))
+    if not reasons or any(reasons.values()) or not has_outside_heartbeat(settings):
+        lines.append(f"{'':13}To change that: threefold alerts set")
+    return {"max_wait_seconds": limit.total_seconds() if limit else None} | receiver_facts(reasons), lines
+
+
+def try_receivers(config: Path, given: Unattended, output: Output) -> dict[str, str]:
+    """Send a test, and return for each receiver why it failed, or "".
+
+    The address of an own ntfy server looks like any webhook. If its answer reveals it, it becomes the phone.
+    """
+    settings = load(config)
+    if not channels_of(settings):
+        return {}
+    is_ntfy = threading.Event()
+    reasons = execute(send_trial(settings, is_ntfy.set), output)
+    if is_ntfy.is_set() and given.webhook and not settings.alerts.phone:
+        with suppress(BadInput):  # an address with further options stays a webhook
+            as_phone = Unattended(phone=given.webhook)
+            as_phone.check()
+            set_receivers(config, as_phone, without=["webhook"])
+            return try_receivers(config, as_phone, output)
+    return reasons
+
+
+def receiver_facts(reasons: Mapping[str, str]) -> dict[str, Any]:
+    return {"receivers": [{"name": name, "delivered": not why, "reason": why} for name, why in reasons.items()]}
+
+
+def receiver_lines(reasons: Mapping[str, str]) -> Iterator[str]:
+    if accepted := [name for name, why in reasons.items() if not why]:
+        yield escape(wrapped(f"{together(accepted)}: a test was sent; check that it has arrived", "alerts"))
+    yield from (_warning(f"{name}: the test failed: {why}", "alerts") for name, why in reasons.items() if why)
+
+
+def heartbeat_line(settings: Settings) -> str:
+    is_outside = has_outside_heartbeat(settings)
+    if is_outside is None:
+        return _warning(f"cannot be called until {settings.alerts.heartbeat} has a URL", "heartbeat")
+    if is_outside:
+        return wrapped("is called while the system is protected", "heartbeat")
     if settings.alerts.heartbeat:
-        lines.append(wrapped("is called while the system is protected", "heartbeat"))
-    elif not reasons:
-        lines.append(f"[yellow]{escape(wrapped('go nowhere: set a receiver in [alerts]', 'alerts'))}[/]")
-    receivers = [{"name": name, "delivered": not why, "reason": why} for name, why in reasons.items()]
-    return {"max_wait_seconds": limit.total_seconds() if limit else None, "receivers": receivers}, lines
+        return _warning("goes to this machine, whose loss would tell nobody", "heartbeat")
+    return _warning("none: the loss of this machine would tell nobody", "heartbeat")
+
+
+def _warning(text: str, label: str) -> str:
+    return f"[yellow]{escape(wrapped(text, label))}[/]"

@@ -78,7 +78,7 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
         trial = execute(run_trial(draft, login.reader, SystemClock()), given.output)
         outlook = outlook_of(draft, trial)
     settings = load(folder / "threefold.toml")
-    tried, on_fault = tried_choices(folder / "threefold.toml", given.output)
+    tried, on_fault = tried_choices(folder / "threefold.toml", unattended, given.output)
     server = asyncio.run(facts_of_primary(login.reader)) if login.reader else None
     sheet = write_sheet(settings, server or ServerFacts(), SystemClock().now())
 
@@ -100,14 +100,15 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     ]
     human += [
         "Keep the passphrase and the stores' keys [bold]away from this machine[/], and print the",
-        "recovery sheet. A recovery on a new machine needs nothing else.",
+        "recovery sheet. With these, you can recover on a new machine.",
         f"  {escape(str(sheet))}",
+        *([] if server else ["Print it after the first `up`, which adds the version of PostgreSQL."]),
         "",
         *(_SYSTEM_EXISTS if trial.has_system else steps),
     ]
     if login.manager is not None and not trial.has_system:
         human += [f"       --admin only creates the role. `up` shows what to set in {login.manager.tool}."]
-    given.output.result(facts, *human)
+    given.output.report(facts, *human)
 
 
 def _next_step(folder: Path, settings: Settings, server: ServerFacts) -> list[str]:
@@ -161,7 +162,8 @@ def _summary(choices: Choices, applications: Sequence[Application]) -> Iterator[
 def _store_lines(choices: Choices, folder: Path, trial: Trial) -> Iterator[tuple[str, str]]:
     for store, (name, tested) in zip(choices.stores, trial.stores.items(), strict=True):
         yield f"store {name}", _address(store, folder)
-        yield "", verdict(tested)
+        if not tested.problem:  # a warning has the problem
+            yield "", f"{name} {verdict(tested)}"
 
 
 def _address(chosen: Bucket | Disk, folder: Path) -> str:

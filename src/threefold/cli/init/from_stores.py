@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import textwrap
 from collections.abc import Iterator, Sequence
@@ -13,12 +14,15 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.keys import PASSPHRASE, opener_of_environment
-from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, how_to_give, lacks_credentials
+from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, credential_warnings, lacks_credentials
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.toml_tables import OFF, dotted
 from threefold.cli.init.options import InitOptions
+from threefold.cli.init.restart import restart_lines
+from threefold.cli.init.secrets import SecretQuestions
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import ask_opener, execute, opener_from
+from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import moment
 from threefold.kernel.clock import SystemClock
@@ -34,6 +38,7 @@ from threefold.setup.from_stores.disks import located
 from threefold.setup.from_stores.folder import draft_of, write_folder
 from threefold.setup.from_stores.given import GivenStore, given_stores, serving_disks
 from threefold.setup.from_stores.members import Member, members_of, voters_among
+from threefold.setup.from_stores.missing_secrets import waiting_settings
 from threefold.setup.from_stores.reading import Reading, read_system, with_last_switch
 from threefold.setup.from_stores.review import Held
 from threefold.setup.from_stores.successor import has_own_database
@@ -45,7 +50,8 @@ from threefold.workflows.disaster.lone_store import lone_store_refusal
 from threefold.workflows.disaster.recovery_sheet import later_commands, write_sheet
 
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
-_FOR_ALERTS = ("alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
+_FOR_ALERTS = ("alert_phone", "alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
+_OTHER_FOLDER = "to get the settings from the stores again, choose a new folder"
 _RETRIES = 4  # of a typed passphrase
 _NOT_STORED = (
     "not in the stores, as with an earlier release: locks, alerts and max_wait have their defaults, and retention "
@@ -82,21 +88,23 @@ def init_from_stores(given: InitOptions) -> None:
             f"--{option.replace('_', '-')} is for a new system", hint="omit it: the stores have the settings"
         )
     dialogue, output = dialogue_of_process(), given.output
+    if not given.store and os.path.lexists(given.folder / "threefold.toml"):
+        _complete_folder(given.folder / "threefold.toml", dialogue, output)
+        return
     if settings := waits_for_credentials(given.folder):
         if given.name not in {None, settings.system.name}:  # every sheet names the same folder
             raise BadInput(
                 f"{given.folder} has the settings of {settings.system.name}, not of {given.name}; nothing was changed",
                 hint="choose another folder, in this command and in the later ones",
             )
-        names = execute(
-            add_credentials(settings, given.store or [], dialogue, lambda text: output.warn(escape(text))), output
-        )
+        stores = given_stores(given.store or [], dialogue)
+        names = execute(add_credentials(settings, stores, lambda text: output.warn(escape(text))), output)
         lines = [f"{' and '.join(names)} can now be used. If `threefold up` or its services run, restart them."]
         settings = load(settings.folder / "threefold.toml")
         if lone := execute(lone_store_refusal(settings, may_release=has_own_database(settings)), output):
             output.warn(escape(f"{lone.message}\nhint: {lone.hint}"))
             lines = [f"The folder now has the credentials of {' and '.join(names)}."]
-        output.result({"credentials": names}, *lines)
+        output.report({"credentials": names}, *lines)
         return
     refuse_unless_new(given.folder)
     request = Request(
@@ -111,7 +119,22 @@ def init_from_stores(given: InitOptions) -> None:
     made = execute(work(), output)
     sheet = write_sheet(made.settings, made.reading.facts, SystemClock().now())
     commands = _next_commands(made, str(given.folder))
-    output.result(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, commands))
+    output.report(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, commands))
+
+
+def _complete_folder(config: Path, dialogue: Dialogue, output: Output) -> None:
+    """Ask for the secrets that an existing folder lacks, as `threefold up` does."""
+    use_settings(config)
+    questions = SecretQuestions(config, dialogue, output)
+    questions.for_settings()
+    questions.for_stores()
+    settings = load(config)
+    for warning in credential_warnings(settings):
+        output.warn(escape(warning))
+    if not (added := [*questions.given, *questions.stores]):
+        raise BadInput(f"{config.parent} has its settings already, and no secret was added", hint=_OTHER_FOLDER)
+    lines = [escape(f"Stored: {together(added)}."), *restart_lines(settings)]
+    output.report({"credentials": questions.stores, "secrets": questions.given}, *lines)
 
 
 async def make_folder(
@@ -240,17 +263,25 @@ def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
     yield ""
     yield from (escape(wrapped(_printable(text), label)) for label, text in _summary(made))
     has_quorum = sum(each.answers for each in made.members) >= QUORUM
-    for store in settings.store:
-        if has_quorum and lacks_credentials(settings, store):
-            yield f"\nTo use {store.name} too (if it is lost: docs/howto/replace-a-store.md):"
-            yield f"  {escape(_printable(how_to_give(settings, store)))}"
-    yield from map(
-        escape, held_lines(made.held, f"\nSwitched off in threefold.toml; to use a line, remove its {OFF}mark:")
-    )
+    waiting = waiting_settings(settings.folder / "threefold.toml")
+    later = [secret.title for each in waiting for secret in each.secrets]
+    later += [f"consent to {dotted(each.off[0])}" for each in waiting if not each.secrets]
+    later += [f"the key of {each.name}" for each in settings.store if has_quorum and lacks_credentials(settings, each)]
+    if later:
+        yield escape(wrapped(f"`up` asks for {together(later)}. You can skip what is lost.", "secrets"))
+    for each in waiting:  # without a terminal, this is the only time that a person sees where a secret would go
+        shown = {path: value for path, value in each.values.items() if path[-1] != "dsn"}
+        yield from (escape(wrapped(_printable(f"{dotted(path)} = {value}"), "")) for path, value in shown.items())
+    others = [each for each in made.held if each.paths not in {each.off for each in waiting}]
+    yield from map(escape, held_lines(others, f"\nNot used here, and kept as {OFF}lines in threefold.toml:"))
     if not has_quorum:
         yield f"\n[yellow]{escape(wrapped(_printable(_one_store(made))))}[/]"
     yield ""
-    yield from (f"{'Next:' if number == 0 else '':7}{escape(each)}" for number, each in enumerate(commands))
+    yield "Next:"
+    for each in commands:
+        command, _, remark = each.partition("   # ")
+        yield from [f"  # {remark}:"] if remark else []
+        yield f"  {escape(command)}"
 
 
 def _one_store(made: Made) -> str:
@@ -288,7 +319,14 @@ def held_lines(held: Sequence[Held], heading: str) -> Iterator[str]:
     for each in held:
         yield from (f"  {line}" for line in each.lines)
         again = f"; give again: {', '.join(each.lacks)}" if each.lacks else ""
-        yield textwrap.fill(_printable(each.why + again), 79, initial_indent=" " * 6, subsequent_indent=" " * 6)
+        yield textwrap.fill(
+            _printable(each.why + again),
+            79,
+            initial_indent=" " * 6,
+            subsequent_indent=" " * 6,
+            break_long_words=False,
+            break_on_hyphens=False,
+        )
 
 
 def _printable(text: str) -> str:

@@ -95,7 +95,7 @@ class InitOptions(Options, work="run:init"):
         typer.Option(
             "--from-stores",
             help="Get the settings and the key from the stores in --store, in any order. Two are enough. With several "
-            "systems, --name chooses one. For an existing folder, it adds a store's credentials.",
+            "systems, --name chooses one. For an existing folder, it asks for the secrets that are missing.",
             rich_help_panel=_LOST,
         ),
     ] = False
@@ -123,6 +123,14 @@ class InitOptions(Options, work="run:init"):
             rich_help_panel=_FAULTS,
         ),
     ] = None
+    alert_phone: Annotated[
+        str | None,
+        typer.Option(
+            help="Send alerts to ntfy, Gotify or Telegram, such as https://ntfy.sh/TOPIC; or env:NAME or file:PATH.",
+            metavar="URL",
+            rich_help_panel=_FAULTS,
+        ),
+    ] = None
     alert_webhook: Annotated[
         str | None,
         typer.Option(
@@ -145,7 +153,8 @@ class InitOptions(Options, work="run:init"):
     heartbeat: Annotated[
         str | None,
         typer.Option(
-            help="Call this URL while the system is protected, for Healthchecks or Uptime Kuma.",
+            help="Call this URL while the system is protected, for Healthchecks or Uptime Kuma on another machine. "
+            "It reports the loss of this one. Default: a terminal asks.",
             metavar="URL",
             rich_help_panel=_FAULTS,
         ),

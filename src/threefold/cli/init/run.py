@@ -32,7 +32,7 @@ def init(given: InitOptions) -> None:
     own = new_passphrase_from(file, output.warn) if file else passphrase_of_environment()
     passphrase = own.text if own else os.environ.get("THREEFOLD_PASSPHRASE")  # an empty one is refused
     alerts = given.alert_webhook, given.alert_email or (), given.smtp_server, given.smtp_user
-    unattended = from_options(Unattended(given.max_wait, *alerts, heartbeat=given.heartbeat))
+    unattended = from_options(Unattended(given.max_wait, *alerts, heartbeat=given.heartbeat, phone=given.alert_phone))
     if given.database is not None:
         from threefold.cli.init.database import init_database  # noqa: PLC0415 - only with --database
 
@@ -51,7 +51,7 @@ def init(given: InitOptions) -> None:
     ports = None if given.port is None else ports_with(given.port)
     unattended = completed(unattended, dialogue_of_process())
     home = create_home(given.folder, passphrase=passphrase, ports=ports, unattended=unattended)
-    tried, on_fault = tried_choices(home.folder / "threefold.toml", output)
+    tried, on_fault = tried_choices(home.folder / "threefold.toml", unattended, output)
     sheet = write_sheet(load(home.folder / "threefold.toml"), facts_of_new_database(), SystemClock().now())
     facts = tried | {
         "sheet": sheet,
@@ -85,4 +85,4 @@ def init(given: InitOptions) -> None:
             "",
         ]
     human += [f"Next:  threefold up {escape(shlex.quote(str(given.folder)))}"]
-    output.result(facts, *human)
+    output.report(facts, *human)

@@ -20,9 +20,7 @@ from threefold.workflows.checks.site_stores import site_finding
 
 
 def verdict(tested: StoreTrial) -> str:
-    """Return the line below a store's address."""
-    if tested.problem:
-        return "has not passed its test: see below"
+    """Return the line below the address of a store that has passed."""
     return "passes all tests" + (f"; a write takes {milliseconds(tested.write_s)}" if tested.write_s else "")
 
 

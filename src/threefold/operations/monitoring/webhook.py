@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
@@ -11,7 +12,7 @@ from threefold.kernel.http_client import Request, send_blocking, try_connection
 from threefold.kernel.webhook import webhook_headers
 from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.operations.monitoring.messages import Message
-from threefold.operations.monitoring.webhook_formats import Format, body_of, format_of, refusal_in
+from threefold.operations.monitoring.webhook_formats import Format, body_of, format_of, is_from_ntfy, refusal_in
 
 _ANSWER_BYTES: Final = 4096
 
@@ -21,6 +22,7 @@ class Webhook:
     url: str = field(repr=False)
     secret: str | None = field(repr=False)
     form: Format | None = None  # None: by the URL
+    on_ntfy: Callable[[], None] | None = None  # called if the answer to a test shows that the receiver is ntfy
 
     def try_connection(self) -> None:
         """Test that the webhook's server accepts a connection. Raises Unavailable.
@@ -42,3 +44,5 @@ class Webhook:
             raise Unavailable(f"HTTP status {response.status}")
         if refusal := refusal_in(response.body):
             raise Unavailable(f"HTTP status {response.status}, but the answer has {refusal}")
+        if self.on_ntfy and is_from_ntfy(response.body):
+            self.on_ntfy()

@@ -60,6 +60,11 @@ def _shortened(text: str, limit: int) -> str:
     return text if len(text) <= limit else f"{text[:half]} ... {text[-half:]}"
 
 
+def is_from_ntfy(answer: bytes) -> bool:
+    """Recognise the answer of an ntfy server that shows our JSON as the text of a message."""
+    return b'"event":"message","topic":' in answer and b'"message":"{' in answer
+
+
 def refusal_in(answer: bytes) -> str:
     """The error in the body of an answer with status 200, as DingTalk, WeCom, Feishu and Slack's API give it."""
     try:

@@ -43,6 +43,7 @@ class Sites:
     trouble: str
     former: tuple[str, str] | None = None  # site and data directory of a former primary on this machine
     since_order_s: float | None = None
+    sentinels: tuple[str, ...] | None = None  # the hosts of those that can send alerts; None: unknown
 
     @property
     def deficiency(self) -> Mapping[str, Any] | None:

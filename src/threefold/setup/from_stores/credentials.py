@@ -9,14 +9,13 @@ from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, lacks_cr
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.store import Store
 from threefold.assembly.settings.toml_tables import Tables, with_store
-from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.setup.from_stores.folder import store_table
-from threefold.setup.from_stores.given import GivenStore, given_stores
+from threefold.setup.from_stores.given import GivenStore
 from threefold.setup.from_stores.members import Member, is_at
 from threefold.setup.from_stores.successor import is_new, replace_settings
 from threefold.setup.from_stores.system_choice import unreadable, why_unused
-from threefold.setup.init_database.dialogue import Dialogue
+from threefold.setup.settings_change import store_secret
 from threefold.storage.stores.store import Unknown, Unmarked
 from threefold.workflows.disaster.find_systems import has_system
 
@@ -35,15 +34,13 @@ def _open_to_change(settings: Settings) -> list[Store]:
     return [store for store in buckets if is_new(settings) or lacks_credentials(settings, store)]
 
 
-async def add_credentials(
-    settings: Settings, texts: Sequence[str], dialogue: Dialogue, warn: Callable[[str], None]
-) -> list[str]:
+async def add_credentials(settings: Settings, stores: Sequence[GivenStore], warn: Callable[[str], None]) -> list[str]:
     """Test the given stores, write them into the folder, and return their names. Raises BadInput, Unavailable."""
     waiting = _open_to_change(settings)
     working = [_table(store) for store in settings.store if store not in waiting]
     added: list[str] = []
     failures: list[ThreefoldError] = []
-    for given in given_stores(texts, dialogue):
+    for given in stores:
         if any(is_at(given, table) for table in working):
             continue  # the whole command of the sheet was typed again
         store = _meant(given, waiting)
@@ -112,4 +109,4 @@ def _write(settings: Settings, member: Member) -> None:
     config, table = settings.folder / "threefold.toml", store_table(member, {}, files)
     replace_settings(config, with_store(config.read_text(encoding="utf-8"), member.name, table))
     for path in sorted(files, key=lambda each: each.endswith(".secret")):
-        secret_file.replace(settings.folder / path, f"{files[path]}\n")
+        store_secret(config, path, files[path])

@@ -12,7 +12,7 @@ from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import Access, ExistingPrimary
-from threefold.setup.from_stores.successor import change_dsn, is_recovered
+from threefold.setup.from_stores.successor import ROLE_PASSWORD, change_dsn, is_recovered
 from threefold.setup.home import REPLICATION_USER, Home
 
 _OTHER_ROLES = (REPLICATION_USER, f"{REPLICATION_USER}_dr")
@@ -28,9 +28,9 @@ async def first_login(
     folder = shlex.quote(str(home.folder))
     if not is_recovered(home.settings) and APPLICATION_NAME in await _standbys(primary, access, administrator):
         raise Refused(
-            "another DRaaS server protects the database of [system] dsn, so its site is alive; nothing was changed",
-            hint="this folder can list, recover a copy and run drills. To replace that server, stop it "
-            "first; if its machine has just failed, try again in a minute",
+            "Threefold already protects the database of [system] dsn, so its site is alive; nothing was changed",
+            hint="this folder can list, recover a copy and run drills. To take its place, stop Threefold "
+            "there first; if its machine has just failed, try again in a minute",
         )
     if access.error is None:
         return home, primary
@@ -48,7 +48,7 @@ async def first_login(
             return home, ExistingPrimary(primary_of(home.settings).dsn)
     raise Refused(
         f"the role {primary.role} keeps its password, because others use it",
-        hint=f"write that password into {folder}/secrets/{REPLICATION_USER}.password",
+        hint=f"give that password in {ROLE_PASSWORD}, or on a terminal without --admin: threefold up {folder}",
     )
 
 

@@ -37,7 +37,8 @@ _KEPT_OF_STORE: Final = ("provider", "region", "replaces", "lock", "at_site")
 _HEAD: Final = f"""\
 # Threefold: what is protected, in which stores, and with which key. `threefold init --from-stores` wrote this file.
 # Every key is described in docs/reference/configuration.md.
-# A line that begins with {OFF}was in the stored settings. Check it, give its secret again, and remove that mark.
+# A line that begins with {OFF}was in the stored settings. `threefold up` switches it on when you give its secret.
+# To use another such line, check it and remove that mark.
 
 """
 

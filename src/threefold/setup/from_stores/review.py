@@ -60,7 +60,7 @@ GROUPS: Final = {
     "failover": {"policy": "needs the second site", "spool_dir": _OLD_PLACE},
     "cost": {"prices": _OLD_PLACE},
     "records": {"dsn password": _SENDS, "listen token": _LISTENS, "work_dir": _OLD_PLACE, "audit": _OLD_PLACE},
-    "alerts": {"webhook webhook_format secret": _SENDS, _MAIL: _SENDS, "heartbeat": _SENDS},
+    "alerts": {"phone": _SENDS, "webhook webhook_format secret": _SENDS, _MAIL: _SENDS, "heartbeat": _SENDS},
     "drill": {"reports": _OLD_PLACE, "work_dir": _OLD_PLACE},
     "drill.plan": {"command command_ports isolate_command": _RUNS, "url port": _SENDS},
     "plan": {_WEB: _LISTENS},
@@ -80,7 +80,7 @@ WHOLE_SECTIONS: Final = {
     "source": "contacts the managed database; `threefold source promote` needs it",
 }
 _FOLDERS: Final = {"data_dir", "guard_dir", "spool_dir", "reports", "work_dir", "audit", "folder", "erasures"}
-_FILES: Final = {"ca_file", "smtp_ca_file", "tls_certificate", "tls_key", "prices"}
+FILE_KEYS: Final = {"ca_file", "smtp_ca_file", "tls_certificate", "tls_key", "prices"}
 _RESERVED: Final = {"keys", "secrets", "storage", "threefold.toml", ".."}
 _PLAIN_VALUES: Final = {"standby": ("cold",), "policy": ("confirm", "manual")}
 
@@ -97,6 +97,11 @@ class Held:
     why: str
     lacks: tuple[str, ...] = ()
     may_use: bool = False
+
+    @property
+    def connects(self) -> bool:
+        """Whether these keys are off because they reach other hosts, so that consent and their secrets are enough."""
+        return self.why in {_SENDS, _LISTENS}
 
     @property
     def concerns_drill(self) -> bool:
@@ -173,7 +178,7 @@ class _Review:
         return tests[key]() if key in tests else text in self.present or text in _PLAIN_VALUES.get(key, ())
 
     def _held(self, values: Mapping[KeyPath, Any], why: str) -> Held:
-        leaves = [leaf for path, value in values.items() for leaf in _leaves(path, value)]
+        leaves = [leaf for path, value in values.items() for leaf in leaves_of(path, value)]
         lacks = tuple(dotted(path) for path, value in leaves if self._lacks(str(path[-1]), value))
         may_use = not lacks and why not in {_OLD_PLACE, _UNKNOWN} and "second site" not in why
         lines = tuple(line for path, value in values.items() for line in _lines(path, value))
@@ -186,8 +191,8 @@ class _Review:
             return True
         if kind.lower() == "env":  # no setting has a reason to name the passphrase or a store's key
             return rest.strip() not in os.environ or re.fullmatch(_OWN_VARIABLES, rest.strip()) is not None
-        if kind.lower() == "file" or key in _FILES:
-            file = Path(str(value) if key in _FILES else rest.strip()).expanduser()
+        if kind.lower() == "file" or key in FILE_KEYS:
+            file = Path(str(value) if key in FILE_KEYS else rest.strip()).expanduser()
             return value not in self.present and not (file.is_absolute() and os.path.exists(file))  # noqa: PTH110
         return False
 
@@ -208,14 +213,15 @@ def _is_of_preset(query: str) -> bool:
     return any(re.fullmatch(pattern, query.strip()) for pattern in patterns)
 
 
-def _leaves(path: KeyPath, value: Any) -> Iterator[tuple[KeyPath, Any]]:
+def leaves_of(path: KeyPath, value: Any) -> Iterator[tuple[KeyPath, Any]]:
+    """Yield each key at or below ``path``, with its value."""
     if isinstance(value, dict):
         for key, each in value.items():
-            yield from _leaves((*path, key), each)
+            yield from leaves_of((*path, key), each)
     else:
         yield path, value
 
 
 def _lines(path: KeyPath, value: Any) -> Iterator[str]:
-    for place, each in _leaves(path, value):
+    for place, each in leaves_of(path, value):
         yield f"{value_text(dotted(place))[1:-1]} = {value_text(each)}"

@@ -21,6 +21,7 @@ from threefold.kernel.errors import BadInput
 from threefold.postgres.server.pid_file import read_pid_file
 
 MARK: Final = "from-stores"
+ROLE_PASSWORD: Final = "THREEFOLD_ROLE_PASSWORD"  # noqa: S105 - the variable with the role's old password
 MARK_TEXT: Final = "`threefold init --from-stores` made this folder. The first `threefold up` deletes this file.\n"
 _RECOVERED: Final = "`threefold recover` has pointed [system] dsn at the recovered server.\n"
 _ANY_ADDRESS: Final = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "localhost": "127.0.0.1", "::": "::1"}  # noqa: S104
@@ -62,6 +63,8 @@ def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
         dsn = change_dsn(config, "system", _at(settings.system.dsn, host, port))
         if settings.crm is not None:
             change_dsn(config, "crm", _at(settings.crm.dsn, host, port))
+        if settings.records.dsn:
+            change_dsn(config, "records", _at(settings.records.dsn, host, port))
         (settings.folder / MARK).write_text(MARK_TEXT + _RECOVERED)
     except (OSError, ValueError, BadInput):
         return ""  # the recovery has succeeded all the same, and its output says to change the dsn
@@ -85,9 +88,14 @@ def replace_switch(settings: Settings, config: Path, number: int, site: str) -> 
     replace_settings(config, text)
 
 
-def _at(dsn: str, host: str, port: str) -> str:
+def at_server_of(dsn: str, other: str) -> str:
+    """Return the login of ``dsn`` at the server that ``other`` names."""
     login = {name: value for name, value in conninfo_to_dict(dsn).items() if name in {"user", "dbname"}}
-    return make_conninfo("", host=host, port=port, **login)
+    return make_conninfo(other, **login)
+
+
+def _at(dsn: str, host: str, port: str) -> str:
+    return at_server_of(dsn, make_conninfo("", host=host, port=port))
 
 
 def change_dsn(config: Path, section: str, dsn: str) -> str:

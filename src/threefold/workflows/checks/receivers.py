@@ -16,7 +16,7 @@ from threefold.workflows.checks.context import Context
 _CONSEQUENCE: Final = "this receiver would not learn of a fault"
 _HEARTBEAT_DELAYS: Final = 3  # times [alerts] delay: one failed call counts until the next
 _RETRY_S: Final = 3.0
-_REMEDY: Final = "correct [alerts] or the receiver, then run `threefold alerts test`"
+_REMEDY: Final = "run `threefold alerts test`; `threefold alerts set` changes the receiver"
 
 
 async def check_delivery(context: Context) -> list[Finding]:
@@ -49,7 +49,7 @@ async def _lasting_failure(test: Callable[[], None], context: Context) -> str:
 def _finding(kind: str, receiver: str, reason: str, remedy: str) -> Finding:
     if receiver == "heartbeat":
         cause, consequence = f"cannot call the heartbeat ({reason})", "its receiver cannot tell a disaster from this"
-        remedy = "correct [alerts] heartbeat or its receiver" if remedy == _REMEDY else remedy
+        remedy = "check its monitor; `threefold alerts set` changes its URL" if remedy == _REMEDY else remedy
     else:
         cause, consequence = f"cannot send alerts to {receiver} ({reason})", _CONSEQUENCE
     return Finding(f"{kind}/{receiver}", Severity.WARNING, cause, remedy, consequence, subject="alerts")

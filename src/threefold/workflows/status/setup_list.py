@@ -17,12 +17,14 @@ from typing import Any, Final
 from threefold.assembly.bootstrap.alerts import receivers_of
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
+from threefold.engine.failover.agent_beacon import SILENCE_S
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.words import sentence, together
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.stores.address import is_loopback
 from threefold.workflows.checks.site_stores import site_finding, stores_at_site
+from threefold.workflows.status.outside_watch import has_outside_heartbeat
 
 _STARTED_AT_BOOT: Final = Path("/etc/systemd/system/multi-user.target.wants")
 _SYSTEMD_RUNS: Final = Path("/run/systemd/system")
@@ -31,7 +33,7 @@ _THIS_MACHINE: Final = "this machine"
 
 @dataclass(frozen=True, slots=True)
 class SetupItem:
-    """One entry of the list. ``key`` is reboot, alerts, stores or drill, and ``title`` is the goal.
+    """One entry of the list. ``key`` is reboot, alerts, watch, stores or drill, and ``title`` is the goal.
 
     ``done`` is None if it is unknown. ``text`` says what is true now. ``command`` completes the entry, after what
     ``text`` asks for, and is empty when it is done. ``page`` is the manual's page about it.
@@ -53,28 +55,40 @@ class Host:
     """What starts Threefold on this machine.
 
     ``enabled``: the roles of the system's units that start at boot. ``leader_elsewhere``: the host of the DRaaS server,
-    if that is another one.
+    if that is another one. ``watchers``: the other hosts on which a sentinel or an agent runs; None if that is unknown.
     """
 
     enabled: frozenset[str] = frozenset()
     has_systemd: bool = True
     is_container: bool = False
     leader_elsewhere: str = ""
+    has_outside_heartbeat: bool | None = False
+    watchers: tuple[str, ...] | None = ()
 
 
 def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path | None = None) -> list[SetupItem]:
-    """Return the four entries, without a request. ``config``: the settings file, by default the folder's own."""
+    """Return the entries, without asking a store. ``config``: the settings file, by default the folder's own."""
     leader = status.leader.host if status and status.leader else ""
     host = Host(
         enabled=frozenset(enabled_units(settings)),
         has_systemd=_SYSTEMD_RUNS.is_dir(),
         is_container="THREEFOLD_IMAGE" in os.environ,  # set by the Containerfile
         leader_elsewhere=leader if leader != socket.gethostname() else "",
+        has_outside_heartbeat=has_outside_heartbeat(settings),
+        watchers=_watchers(status, leader or socket.gethostname()) if status else None,
     )
     drills = status.drills.history if status and status.drills else None
     silent = [store.name for store in status.stores if not store.answers] if status else []
     config = config or settings.folder / "threefold.toml"
     return decide(settings, config, host, receivers_of(settings), drills, silent=silent)
+
+
+def _watchers(status: ProtectionStatus, watched: str) -> tuple[str, ...] | None:
+    """Return the hosts besides ``watched`` on which a sentinel or an agent runs, or None if that is unknown."""
+    sites = status.sites
+    agents = [each for name, each in sites.agents.items() if sites.ages[name] < SILENCE_S and each.role != "stopped"]
+    hosts = {*(agent.host for agent in agents), *(sites.sentinels or ())} - {watched}
+    return None if sites.sentinels is None and not hosts else tuple(sorted(hosts))
 
 
 def decide(
@@ -91,6 +105,7 @@ def decide(
     return [
         _reboot(settings, config, host),
         _alerts(receivers, option),
+        _watch(host, receivers, option),
         _stores(settings, silent, option),
         _drill(drills, option),
     ]
@@ -136,7 +151,7 @@ def _reboot(settings: Settings, config: Path, host: Host) -> SetupItem:
     elif host.is_container:
         done, command, text = None, "", "Threefold runs in a container. Check that it has a restart policy."
     elif host.leader_elsewhere:
-        done, text = None, f"The DRaaS server runs on {host.leader_elsewhere}. Check there that it is a service."
+        done, text = None, f"Threefold runs on {host.leader_elsewhere}. Check there that it is a service."
         command = "threefold service list"
     else:
         text = "Nothing starts Threefold after a reboot or a closed terminal."
@@ -148,35 +163,55 @@ def _reboot(settings: Settings, config: Path, host: Host) -> SetupItem:
 def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
     text, command = f"Alerts go to: {', '.join(receivers)}.", ""
     if not receivers:
-        text = "No alert is sent when something fails. Set email, webhook or heartbeat under [alerts] in the settings."
-        command = f"threefold alerts test {option}"
+        text = "No alert is sent when something fails."
+        command = f"threefold alerts set {option}"
     page = "docs/howto/monitor-the-protection.md"
     return SetupItem("alerts", "Alerts have a receiver", bool(receivers), text, command, page)
+
+
+def _watch(host: Host, receivers: Sequence[str], option: str) -> SetupItem:
+    """A lost machine sends nothing, so another one must notice. A sentinel or an agent needs a receiver for that."""
+    machine = host.leader_elsewhere or _THIS_MACHINE
+    watchers = host.watchers if set(receivers) - {"heartbeat"} else ()
+    advice = "Add a heartbeat elsewhere." if "heartbeat" in receivers else "Add a heartbeat."
+    done: bool | None = True
+    if host.has_outside_heartbeat:
+        text = "A heartbeat is set: its monitor reports when the calls end."
+    elif host.has_outside_heartbeat is None and not watchers:
+        done, text = None, f"The heartbeat's URL cannot be read, so the loss of {machine} may tell nobody."
+    elif watchers is None:
+        done, text = None, f"The loss of {machine} may tell nobody. {advice}"
+    elif not watchers:
+        done, text = False, f"The loss of {machine} would tell nobody. {advice}"
+    elif host.is_container:  # each container has its own host name
+        done, text = None, f"Check that {watchers[0]}, which watches {machine}, is on another one."
+    else:
+        text = f"Threefold watches from {together(list(watchers))}."
+    command = "" if done else f"threefold alerts set {option}"
+    page = "docs/howto/monitor-the-protection.md"
+    return SetupItem("watch", "Watched from outside", done, text, command, page)
 
 
 def _stores(settings: Settings, silent: Sequence[str], option: str) -> SetupItem:
     """Stores are independent if no place has two of them, because any two must survive the loss of the third."""
     replaced = {store.replaces for store in settings.store}
     names, risk = _lost_together(settings)
-    text, command = "No two stores share a machine, or a provider's region.", ""
+    text, command = "The stores have different addresses, providers or regions.", ""
     silent = [name for name in silent if name not in replaced]
     if len(silent) == 1:  # replacing another store now would leave one copy
         text = (
-            f"{silent[0]} does not answer, and `threefold store status` says why. If it is lost, replace it first, by "
-            f'another store: add a [[store]] with replaces = "{silent[0]}" to the settings, and restart Threefold.'
+            f'{silent[0]} does not answer. If it is lost, add a [[store]] with replaces = "{silent[0]}" to the '
+            "settings, and restart Threefold."
         )
         command = f"threefold store replace {silent[0]} {option}"
     elif len(silent) >= QUORUM:
         text = f"{' and '.join(silent)} do not answer. No store can be replaced until two stores answer."
         command = f"threefold store status {option}"
     elif len(names) > 1:
-        text = (
-            f"{risk} Replace {'one' if len(names) == 2 else 'two'} of them by a store elsewhere: add a [[store]] with "
-            f'replaces = "{names[-1]}" to the settings, and restart Threefold.'
-        )
+        text = f'{risk} Add a [[store]] elsewhere with replaces = "{names[-1]}", and restart Threefold.'
         command = f"threefold store replace {names[-1]} {option}"
     page = "docs/howto/replace-a-store.md"
-    return SetupItem("stores", "Stores are independent", not command, text, command, page)
+    return SetupItem("stores", "Stores have separate addresses", not command, text, command, page)
 
 
 def _lost_together(settings: Settings) -> tuple[list[str], str]:
@@ -184,7 +219,7 @@ def _lost_together(settings: Settings) -> tuple[list[str], str]:
     finding = site_finding(settings)
     if finding and finding.is_fault:
         names = [store.name for store in stores_at_site(settings)]
-        return names, f"{sentence(finding.cause)} {sentence(finding.consequence)}"
+        return names, sentence(f"{finding.cause}, and would be lost with it")
     replaced = {store.replaces for store in settings.store}
     places: dict[str, list[str]] = {}
     for store in (each for each in settings.store if each.name not in replaced):

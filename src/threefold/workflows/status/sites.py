@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
@@ -17,9 +18,16 @@ from threefold.kernel.finding import Finding
 from threefold.operations.monitoring.site_faults import of_standbys
 from threefold.operations.status.system_status import Sites
 from threefold.workflows.status.memory import StatusMemory
+from threefold.workflows.status.outside_watch import sentinel_hosts
 
 
 async def read_sites(parts: Components, memory: StatusMemory) -> Sites:
+    hosts = memory.recent.get("sentinels", partial(sentinel_hosts, parts), lambda found: found is not None)
+    sites, sentinels = await asyncio.gather(_read_switches_and_agents(parts, memory), hosts)
+    return replace(sites, sentinels=sentinels)
+
+
+async def _read_switches_and_agents(parts: Components, memory: StatusMemory) -> Sites:
     trouble, active, switches, recent = "", None, Switches(), memory.recent
     sites: tuple[Site, ...] = ()
     try:

@@ -1,0 +1,52 @@
+"""Decides whether `threefold up` asks for missing secrets before it starts."""
+
+from __future__ import annotations
+
+import os
+import re
+
+from threefold.assembly.bootstrap.no_credentials import lacks_credentials
+from threefold.assembly.settings.toml_tables import OFF
+from threefold.cli.up.options import UpOptions
+from threefold.cli.up.question import may_ask
+from threefold.kernel import text_file
+from threefold.setup.from_stores.successor import is_new
+from threefold.setup.home import Home
+from threefold.supervisor.up_lock import AS_SERVICE, is_free
+
+
+def with_missing_secrets(home: Home, given: UpOptions) -> Home:
+    """Complete the folder, and return it with its new settings.
+
+    A plain later `up` asks nothing, and tests no lost store: commits may be waiting for it, also on a terminal that no
+    person reads.
+    """
+    if given.stores_only or AS_SERVICE in os.environ or not _may_lack_secrets(home):
+        return home
+    from threefold.cli.init.restart import restart_lines  # noqa: PLC0415 - a complete folder does not need these
+    from threefold.cli.init.secrets import SecretQuestions  # noqa: PLC0415
+    from threefold.cli.init.terminal import TerminalDialogue  # noqa: PLC0415
+    from threefold.service.folder_services import running_services  # noqa: PLC0415
+    from threefold.setup.init_database.dialogue import Dialogue  # noqa: PLC0415
+
+    is_running = bool(running_services(home.folder)) or not is_free(home.folder)
+    is_setup = bool(is_new(home.settings) or given.recover or given.admin or given.service or is_running)
+    dialogue = TerminalDialogue() if is_setup and may_ask(given.output) else Dialogue()
+    questions = SecretQuestions(home.config, dialogue, given.output)
+    questions.for_settings(only_alerts=not is_setup)
+    if is_setup:
+        questions.for_stores()
+    if is_new(home.settings):
+        questions.for_role(asks=not given.admin)
+    if is_running and (questions.given or questions.stores):
+        given.output.warn("\n".join(restart_lines(home.settings)))
+    return Home.at(given.folder, new_store=given.new_store)
+
+
+def _may_lack_secrets(home: Home) -> bool:
+    settings = home.settings
+    if is_new(settings) or any(lacks_credentials(settings, store) for store in settings.store):
+        return True
+    text = text_file.read_text(home.config)
+    files = re.findall(r"file:(secrets/[\w.-]+)", text)
+    return OFF in text or not all(os.path.lexists(home.folder / file) for file in files)

@@ -1,0 +1,80 @@
+"""Changes a settings file together with its secrets, so that the user edits no file and sets no mode."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import tomlkit
+
+from threefold.assembly.settings.sections import load_tables
+from threefold.assembly.settings.toml_tables import with_key, without_off
+from threefold.kernel import text_file
+from threefold.kernel.atomic_file import owner_of, replace_file
+from threefold.kernel.errors import BadInput
+from threefold.kernel.toml_text import parse_toml
+from threefold.setup.from_stores.review import GROUPS
+from threefold.setup.from_stores.successor import replace_settings
+from threefold.setup.unattended import Unattended
+
+_OF_MAIL_SERVER: Final = ("smtp_tls", "smtp_user", "smtp_password", "oauth")
+
+
+def change_settings(config: Path, text: str, secrets: Mapping[str, str]) -> None:
+    """Write the ``secrets``, by their paths in the folder, and then the settings. Invalid settings change nothing.
+
+    Raises BadInput.
+    """
+    load_tables(config, parse_toml(text, str(config)))
+    for path, secret in secrets.items():
+        store_secret(config, path, secret)
+    replace_settings(config, text)
+
+
+def store_secret(config: Path, path: str, secret: str) -> None:
+    """Write a private file next to the settings, for their owner: under sudo, that is not root. Raises BadInput."""
+    file = config.resolve().parent / path
+    try:
+        owner = owner_of(file) or owner_of(file.parent) or owner_of(config)
+        if not file.parent.exists():
+            file.parent.mkdir(mode=0o700)
+            if owner is not None and os.geteuid() == 0:
+                os.chown(file.parent, owner.uid, owner.gid)
+        replace_file(file, f"{secret}\n", owner=owner, requires_owner=False)
+    except OSError as error:
+        raise BadInput(f"cannot write {file}: {error.strerror}", hint="run the command with sudo") from None
+
+
+def set_receivers(config: Path, given: Unattended, *, without: Collection[str] = ()) -> None:
+    """Add the given receivers to [alerts]. Each replaces an earlier one of its kind.
+
+    ``without`` names keys to delete. Raises BadInput.
+    """
+    deleted = [*without, *(_OF_MAIL_SERVER if given.email else ())]
+    values = dict.fromkeys(deleted) | given.alerts_keys()
+    # The systems of /etc/threefold share a folder.
+    prefix = "" if config.resolve().name == "threefold.toml" else f"{config.resolve().stem}."
+    secrets = {}
+    for name, secret in given.secrets().items():
+        secrets[f"secrets/{prefix}{name}"] = secret
+        values[name.removeprefix("alerts.")] = f"file:secrets/{prefix}{name}"
+    change_settings(config, _with_alerts(text_file.read_text(config), values), secrets)
+
+
+def _with_alerts(text: str, values: Mapping[str, Any]) -> str:
+    """Set keys of [alerts], and delete those whose value is None. Their lines from before a recovery are deleted."""
+    groups = [group.split() for group in GROUPS["alerts"]]
+    outdated = [("alerts", key) for group in groups if values.keys() & group for key in group]
+    document = tomlkit.parse(without_off(text, outdated))
+    for key in values:
+        document.get("alerts", {}).pop(key, None)
+    text = tomlkit.dumps(document)
+    if not re.search(r"^\[alerts\]", text, re.MULTILINE):
+        text += "\n[alerts]\n"
+    for key, value in reversed(list(values.items())):
+        if value is not None:  # tomlkit would add it below the lines of later tables that are switched off
+            text = with_key(text, "alerts", key, value)
+    return text
