@@ -63,10 +63,9 @@ def test_a_receiver_and_a_heartbeat_are_added_later(tmp_path: Path, monkeypatch)
     with pytest.raises(BadInput, match="invalid --phone: Telegram needs"):
         alerts(config, "set", "--phone", "tgram://1:a")
     with push_server() as server:
-        server.is_busy = True
+        server.refusals = 1
         with pytest.raises(Unavailable, match="the settings are saved"):
             alerts(config, "set", "--webhook", server.gotify)
-        server.is_busy = False
         assert "would tell nobody" in alerts(config, "set", "--heartbeat", server.url)
         assert "phone: accepted" in alerts(config, "test")
     settings = load(config)

@@ -15,12 +15,16 @@ from tests.support.waiting import Polls
 
 _CONTROL = re.compile(r"(?m)^.*\x1b\[2K|\x1b(\[[\d;?]*[A-Za-z]|\].*?(\x07|\x1b\\)|[78])|\r")  # also what was erased
 _MAX_COMMAND_S = 900
+_SKIPPED = dict.fromkeys(
+    ("this heartbeat", "Do you have the key", r"\[skip\]"), ""
+)  # unless a test has the same pattern
 
 
 def type_command(
     command: Sequence[str], answers: Mapping[str, str], folder: Path | None = None, **variables: str
 ) -> tuple[int, str]:
     """Return the exit code and the output. ``answers``: what is typed for a pattern that ends in the last line."""
+    answers = _SKIPPED | dict(answers)
     keyboard, terminal = pty.openpty()
     termios.tcsetwinsize(terminal, (50, 80))
     os.set_blocking(keyboard, False)

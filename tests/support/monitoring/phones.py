@@ -58,7 +58,7 @@ def published(address: str, topic: str) -> list[dict]:
 @dataclass
 class PushServer:
     url: str = ""
-    is_busy: bool = False
+    refusals: int = 0  # how many of the next messages are "too many requests"
     messages: list[dict] = field(default_factory=list)
 
     @property
@@ -79,7 +79,9 @@ def push_server(tls: ssl.SSLContext | None = None) -> Iterator[PushServer]:
         def do_POST(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
             status = 200 if (self.path, self.headers["X-Gotify-Key"]) in logins else 401
-            status = 429 if found.is_busy else status
+            if found.refusals:
+                found.refusals -= 1
+                status = 429
             found.messages += [body] if status == 200 else []
             self.send_response_only(status)
             self.send_header("Content-Length", "0")

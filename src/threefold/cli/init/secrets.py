@@ -31,6 +31,8 @@ from threefold.setup.init_database.dialogue import Dialogue
 from threefold.setup.settings_change import store_secret
 from threefold.setup.unattended import Unattended
 
+_KEY_ATTEMPTS = 3
+
 
 class SecretQuestions:
     """Completes the folder of ``config``. ``given`` and ``stores`` name what has been stored so far."""
@@ -129,7 +131,9 @@ class SecretQuestions:
         if has_address and _has_own_variables(settings, store) and self._add(store_argument(store), Dialogue()):
             return
         with _without_variables(variables_of(store.name)):
-            while self._agrees(f"Do you have the key of store {store.name}? Answer no if that store is lost."):
+            for _ in range(_KEY_ATTEMPTS):
+                if not self._agrees(f"Do you have the key of store {store.name}? Answer no if that store is lost."):
+                    return
                 if self._add(store_argument(store) if has_address else self._asked_address(store), self._dialogue):
                     return
 
