@@ -89,6 +89,15 @@ def test_a_fault_has_its_cause_and_remedy_and_no_rpo() -> None:
     assert "would be lost" not in html
 
 
+def test_with_silent_stores_the_pages_lead_with_them_and_not_with_the_files_agent() -> None:
+    stalled = Commits((commit_finding(Effect.BLOCKED, "commits wait: the files agent a has stopped confirming"),))
+    status = judged(commits=stalled, seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3"))
+    lead, _, details = _overview(status).partition("<details>")
+    assert "The stores S1, S2 and S3 are unavailable" in lead
+    assert "files agent" not in lead
+    assert "has stopped confirming" in details
+
+
 def test_work_that_goes_on_unprotected_is_at_risk_and_needs_no_way_out() -> None:
     html = _overview(GOING_ON)
     assert "<h2>Unprotected</h2>" in html
@@ -111,7 +120,7 @@ def test_the_list_of_the_setup_is_prominent_only_while_something_is_missing_and_
 
 
 def test_messages_and_table_names_stay_text_and_a_viewer_gets_no_action() -> None:
-    alert = Alert("1", 812, NOW.isoformat(), MARKUP, 9000, [], "", f"{MARKUP}: 9,000 rows", "", marks=[MARKUP])
+    alert = Alert("1", 812, NOW.isoformat(), MARKUP, 9000, [], "", f"{MARKUP}: 9,000 rows", "undo", marks=[MARKUP])
     status, watcher = (
         with_standby(status_of(silent=("S3",), reason=MARKUP)),
         Watcher("watching", "", [alert], WatchState("")),

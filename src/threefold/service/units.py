@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput
+from threefold.kernel.planned import STOP_MARK
 from threefold.service.roles import bridge_name
 from threefold.setup.service_state import SERVICE_STATE, production_dir
 
@@ -52,6 +53,8 @@ _READ_ALL: Final = (
 STORE_PORT: Final = "THREEFOLD_STORE_PORT"  # in a local store's unit: its metrics target is named after the port
 _TARGETS: Final = "THREEFOLD_METRICS_TARGETS"
 _IS_RESTART: Final = "systemctl list-jobs --no-legend %n | grep -qw restart"
+_IS_REBOOT: Final = "systemctl list-jobs --no-legend | grep -q -e reboot.target -e kexec.target"
+_SEND_LAST_ALERTS: Final = frozenset({"protect", "files", "up"})
 _WATCH_LIMIT: Final = "/proc/sys/fs/inotify/max_user_watches"
 _SETTLE_S: Final = 2  # from READY until a process can take over, or a store is used again
 _TURN_POLLS: Final = 250  # of 0.2 s; a service that fails to start does not give its turn back
@@ -199,6 +202,8 @@ def _surroundings(service: Service, runtime: Runtime) -> Iterator[str]:
     environment |= {name: runtime.state_dir / folder for name, folder in service.in_state_dir.items()}
     environment |= {SERVICE_STATE: runtime.state_dir} if service.recovers else {}
     environment[_TARGETS] = runtime.targets_dir
+    if mark := _stop_mark(service):
+        environment[STOP_MARK] = mark
     yield from (f"Environment={word(f'{name}={value}')}" for name, value in environment.items())
     for path in service.environment_files:  # a pattern, without quotes
         yield "EnvironmentFile=-" + literal(glob.escape(str(path)).replace("\\", "\\\\"))
@@ -226,6 +231,7 @@ def _server(service: Service, runtime: Runtime) -> Iterator[str]:
         yield "CPUWeight=1000"
     yield from _raise_watches(service.watches)
     yield from _restart_steps(service)
+    yield from _mark_planned_stop(service)
     yield from _kill_mode(service)
 
 
@@ -250,6 +256,20 @@ def _restart_steps(service: Service) -> Iterator[str]:
         after = f"if systemctl is-active -q {bridge}; then sleep {_SETTLE_S}; systemctl stop {bridge}; fi; {after}"
     yield f"ExecStop=-+/bin/sh -c 'if {_IS_RESTART}; then {before}; fi'"
     yield f"ExecStartPost=-+/bin/sh -c '{after}'"
+
+
+def _stop_mark(service: Service) -> str:
+    """Name the file that keeps a service, and its bridge, from sending a last alert. Returns "" if it sends none."""
+    return "" if _SEND_LAST_ALERTS.isdisjoint(service.arguments[:1]) else f"/run/{service.name}.planned"
+
+
+def _mark_planned_stop(service: Service) -> Iterator[str]:
+    """Write the command that marks a restart or a reboot. If a bridge has failed to start, the service may fail too."""
+    if mark := _stop_mark(service):
+        restarts = _IS_RESTART
+        if service.bridged:
+            restarts += f" && systemctl is-active -q {bridge_name(service.name)}.service"
+        yield f"ExecStop=-+/bin/sh -c 'if {restarts} || {_IS_REBOOT}; then touch {mark}; else rm -f {mark}; fi'"
 
 
 def _kill_mode(service: Service) -> Iterator[str]:

@@ -11,7 +11,7 @@ from typing import Any, Final
 import tomlkit
 
 from threefold.assembly.settings.sections import load_tables
-from threefold.assembly.settings.toml_tables import with_key, without_off
+from threefold.assembly.settings.toml_tables import off_paths, with_key, without_off
 from threefold.kernel import text_file
 from threefold.kernel.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput
@@ -55,6 +55,8 @@ def set_receivers(config: Path, given: Unattended, *, without: Collection[str] =
     """
     deleted = [*without, *(_OF_MAIL_SERVER if given.email else ())]
     values = dict.fromkeys(deleted) | given.alerts_keys()
+    if _has_had_webhook(text_file.read_text(config)):
+        values.pop("webhook_messages", None)  # the receiver may rely on the messages that it has got so far
     # The systems of /etc/threefold share a folder.
     prefix = "" if config.resolve().name == "threefold.toml" else f"{config.resolve().stem}."
     secrets = {}
@@ -62,6 +64,12 @@ def set_receivers(config: Path, given: Unattended, *, without: Collection[str] =
         secrets[f"secrets/{prefix}{name}"] = secret
         values[name.removeprefix("alerts.")] = f"file:secrets/{prefix}{name}"
     change_settings(config, _with_alerts(text_file.read_text(config), values), secrets)
+
+
+def _has_had_webhook(text: str) -> bool:
+    """Decide whether the settings have a webhook or its choice of messages, or had one before a recovery."""
+    keys = tomlkit.parse(text).get("alerts", {})
+    return "webhook" in keys or "webhook_messages" in keys or ("alerts", "webhook") in off_paths(text)
 
 
 def _with_alerts(text: str, values: Mapping[str, Any]) -> str:

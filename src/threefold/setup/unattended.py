@@ -82,6 +82,7 @@ class Unattended:
         values = {
             "phone": self.phone,
             "webhook": self.webhook,
+            "webhook_messages": "grouped" if self.webhook else None,
             "email": list(self.email),
             "smtp_server": self.smtp_server,
             "smtp_tls": "none" if plain else None,  # a relay on this machine rarely has a valid certificate

@@ -12,23 +12,20 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.atomic_file import READABLE, replace_file
+from threefold.kernel.planned import HAND_OVER, handed_over
 
 UP: Final = "threefold-up"
-_FILE: Final = "run/hand-over"
 
 
 def request(folder: Path, names: Iterable[str]) -> None:
     """Ask `up` to give these servers up."""
-    (folder / _FILE).parent.mkdir(exist_ok=True)
-    replace_file(folder / _FILE, "".join(f"{name}\n" for name in names), mode=READABLE, durable=False)
+    (folder / HAND_OVER).parent.mkdir(exist_ok=True)
+    replace_file(folder / HAND_OVER, "".join(f"{name}\n" for name in names), mode=READABLE, durable=False)
 
 
 def requested(folder: Path) -> list[str]:
     """The servers that the services take."""
-    try:
-        return (folder / _FILE).read_text().split()
-    except OSError:
-        return []
+    return handed_over(folder)
 
 
 def is_complete(folder: Path) -> bool:
@@ -38,4 +35,4 @@ def is_complete(folder: Path) -> bool:
 
 def clear(folder: Path) -> None:
     with suppress(OSError):
-        (folder / _FILE).unlink()
+        (folder / HAND_OVER).unlink()

@@ -115,6 +115,7 @@ async def _text(env: Site, *arguments: str) -> str:
 async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> None:
     async with site(major) as env:
         await _prepare(env, receiver)
+        await env.done("snapshot")
         watcher = await _watch(env)
         assert os.getpriority(os.PRIO_PROCESS, watcher.pid) >= 10
         for harmless in (
@@ -164,6 +165,20 @@ async def test_an_undo_is_marked_and_an_unreadable_catalog_is_reported(receiver)
         await _until_saved(env, lambda state: state.alerts and state.alerts[0].marks)
         await _status_shows(env, "taken back by transaction")
         assert watcher.output.count("cannot read table names") == 1
+
+
+@pytest.mark.extra
+async def test_only_a_change_after_the_first_snapshot_is_offered_for_undo(receiver) -> None:
+    async with site() as env:
+        await _prepare(env, receiver)
+        await commit(env.primary, "UPDATE large SET id = 1")
+        watcher = await _watch(env)
+        early = await commit(env.primary, "UPDATE large SET id = 2")
+        assert "records undo" not in await _text(env, "records", "changes")
+        await env.done("snapshot")
+        late = await commit(env.primary, "UPDATE large SET id = 3")
+        offers = [(each["transaction"], "records undo" in each["text"]) for each in await receiver.alerts(2, watcher)]
+        assert offers == [(early, False), (late, True)]
 
 
 @pytest.mark.extra
@@ -231,7 +246,7 @@ async def test_watcher_follows_a_new_timeline_and_a_new_part(receiver) -> None:
         await commit(env.primary, "DELETE FROM small")
         watcher.signal(signal.SIGCONT)
         _, earlier, newest = await receiver.alerts(3, watcher)
-        assert (earlier["rows"], earlier["command"], newest["summary"]) == (3000, "", "public.small: 100 deleted")
+        assert (earlier["rows"], earlier["command"], newest["rows"]) == (3000, "", 100)
 
 
 @pytest.mark.long

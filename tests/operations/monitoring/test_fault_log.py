@@ -8,7 +8,7 @@ from threefold.operations.monitoring.messages import fault_message
 def test_messages_have_the_present_time_after_a_clock_was_a_year_ahead() -> None:
     log, year_s = FaultLog(), 366 * 86400
     for severity, at in ((Severity.WARNING, year_s), (Severity.OK, 60), (Severity.WARNING, 120)):
-        log.add(Finding("clock", severity, "text"), str(at), at, "sender", ())
+        log.merge([log.next_entry(Finding("clock", severity, "text"), str(at), at, "sender", ())])
     messages = [fault_message("crm", each) for each in log.entries]
     assert [(each.event, each.facts["since"][:4], each.facts["at"][:4]) for each in messages] == [
         ("fault_began", "1971", "1971"),

@@ -32,7 +32,7 @@ async def test_one_message_for_each_beginning_and_end(tmp_path) -> None:
             here.secrets |= {"SMTP_PASSWORD": PASSWORD, "HOOK": hook.url}
             plain = await here.protect()
             receivers = f'webhook = "env:HOOK"\nemail = "ops@example.test"\n{mailbox.settings}'
-            here.configure(more=f'[alerts]\ndelay = "6s"\n{receivers}')
+            here.configure(more=f'[alerts]\ndelay = "6s"\nmessages = "single"\n{receivers}')
             sentinels = [start(here, "sentinel", "--name", name) for name in ("one", "two")]
             hook.status = 503
             here.stores["S1"].kill()

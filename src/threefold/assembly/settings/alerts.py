@@ -103,6 +103,18 @@ class Alerts(Section):
         default=timedelta(seconds=30),
         description="How long a fault, or its end, lasts before it is reported. A duration.",
     )
+    messages: Literal["grouped", "single"] = Field(
+        default="grouped",
+        description="For e-mail and the phone. grouped: one message for all faults of one cause. single: one for each.",
+    )
+    webhook_messages: Literal["grouped", "single"] = Field(
+        default="single", description="The same for the webhook. `threefold init` writes grouped."
+    )
+    reminder: Duration = Field(
+        default=timedelta(days=1),
+        description="A critical grouped message is repeated after this time, by default 1d, and a warning after seven "
+        "times as long. 0s: never.",
+    )
     max_snapshot_age: Duration = Field(
         default=timedelta(days=2), description="A snapshot is overdue after this time, by default 2d. 0s: never."
     )
@@ -143,6 +155,10 @@ class Alerts(Section):
     interval: Duration = Field(
         default=timedelta(seconds=10), gt=timedelta(0), description="How often to check for new changes. A duration."
     )
+
+    def is_grouped(self, receiver: str) -> bool:
+        """Return whether a receiver gets one message for all faults of one cause."""
+        return (self.webhook_messages if receiver == "webhook" else self.messages) == "grouped"
 
     @model_validator(mode="after")
     def _complete_mail_settings(self) -> Alerts:

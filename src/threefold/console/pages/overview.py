@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from threefold.console.lead import with_cause_first
 from threefold.console.next_action import offers_for, seems_lost
 from threefold.console.pages import overview_facts as facts
 from threefold.console.pages.overview_charts import charts_of
@@ -72,6 +73,7 @@ def context_of(
     watcher: Watcher | ThreefoldError | None,
 ) -> dict[str, Any]:
     """Collect what the overview shows. ``snapshots`` and ``watcher`` are None until they are read."""
+    status = with_cause_first(status)
     watcher = watcher_of(watcher, status.at) if isinstance(watcher, ThreefoldError) else watcher
     history, sites, headline = status.leader and status.leader.history, status.sites, wording.headline(status)
     decisions = [line for agent in site_words.reporting(sites).values() for line in site_words.decision_lines(agent)]

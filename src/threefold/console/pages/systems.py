@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from starlette.responses import RedirectResponse, Response
 
+from threefold.console.lead import with_cause_first
 from threefold.console.pages import overview_facts as facts
 from threefold.console.visit import Visit, route
 from threefold.engine.health.protection import GRAVEST
@@ -35,7 +36,7 @@ class Row:
 
 
 def row_of(status: ProtectionStatus, snapshot: facts.Fact) -> Row:
-    headline, assessment = wording.headline(status), status.assessment
+    headline, assessment = wording.headline(with_cause_first(status)), status.assessment
     rank = not headline.alarm, GRAVEST.index(assessment.protection), not status.applications
     shown = facts.rpo(status), snapshot, facts.last_drill(status)
     return Row(status.system, rank, headline, assessment.holds, *shown)

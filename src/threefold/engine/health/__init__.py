@@ -17,6 +17,8 @@ combines the rules for each subject:
 - What will fail later: `forecast_facts.py` measures, and `forecast.py` judges. `replica_order.py` compares the sort
   order of a cluster's nodes.
 
+**The cause.** `causes.py` decides which findings only follow from another, and `cause_words.py` says it plainly.
+
 **The leader's beacon.** `beacon.py` is its format, with `history.py` and `store_writes.py` for two of its fields.
 `wake_up.py` gets a current beacon from an idle leader. For a metric or an alert, `leader_feed.py` keeps the newest
 beacon for `operations/monitoring/system_monitor.py`, and `operations/monitoring/notifier.py` sends the alerts.

@@ -17,7 +17,7 @@ from typing import Final
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.majority import QUORUM
 
-ON_OWN_DISK: Final = " (on Threefold's disk)"  # marks a lack of room that has the same cause as the finding own-disk
+ON_OWN_DISK: Final = " (Threefold's folder is on that disk too)"  # the cause is then that of the finding own-disk
 
 
 class Origin(StrEnum):
@@ -61,13 +61,14 @@ _SIGNS: Final = (
     (Origin.STORES, r"^(stores|spool):|too few stores answer|stores (take writes|are full)|status from the stores"),
     (Origin.DATABASE, r"^primary:|cannot query the primary|(no connection|cannot connect) to the primary"),
     (Origin.LINE, r"^line-full:"),
-    (Origin.SERVICE, r"no DRaaS server|the DRaaS server (has ended|was stopped|is stopped|does not report|failed)"),
+    (Origin.SERVICE, r"no DRaaS server|the DRaaS server (\(process|has ended|was stopped|does not report|failed)"),
     (Origin.AGENT, r"the files agent \S+ is not connected"),
 )
 _ANY: Final = tuple(Origin)
 _STORES_OR_DATABASE: Final = (Origin.STORES, Origin.DATABASE)
 # What can explain a finding. The first match applies.
 _EXPLANATIONS: Final = (
+    (r"^protection: .*the DRaaS server has ended", ()),
     (r"^(protection|guard|guard-not-acting|commit-wait):|^commit-wait/\S+ work goes on", _ANY),
     (r"^store/|^store-room/.* is full|^store-key/|^loss-unknown: .*cannot read", (Origin.STORES,)),
     (r"^files/\S+/failing: .*stores", (Origin.STORES, Origin.LINE)),
@@ -80,6 +81,7 @@ _EXPLANATIONS: Final = (
 )
 # Of the findings that show one origin, these say the most.
 _BEST_WITNESSES: Final = ("stores", "spool", "store-room", "store", "primary", "leader", "files-agent", "commit-wait")
+_NO_ROOM: Final = re.compile(r"only ([\d.]+ k?B free|1?\d\.\d MB free|0 more files)")
 _SHARED_SUBJECTS: Final = {"store-room": "store", "store-key": "store", "alerts-unreachable": "alerts"}
 
 
@@ -96,15 +98,19 @@ def events_of(findings: Iterable[Finding]) -> tuple[Event, ...]:
     return tuple(event for key, members in groups.items() for event in _events(key, members, shown))
 
 
-def cause_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Sort the faults: first the cause of each event, then all consequences."""
-    events = events_of(findings)
-    return (*(each.cause for each in events), *(fault for each in events for fault in each.consequences))
-
-
 def interrupts(finding: Finding) -> bool:
     """Decide whether a finding says that new changes are not saved or not protected, or that this is unknown."""
     return finding.severity.rank > Severity.WARNING.rank and _OF_COMMITS.fullmatch(finding.id) is not None
+
+
+def is_symptom(finding: Finding) -> bool:
+    """Decide whether a finding says only that commits are affected, and not why."""
+    return _explanations(finding) == _ANY
+
+
+def is_full_disk(finding: Finding) -> bool:
+    """Decide whether a disk is so full that it can have stopped PostgreSQL, which needs 16 MB for a file of WAL."""
+    return finding.kind in {"own-disk", "primary-disk"} and _NO_ROOM.search(finding.cause) is not None
 
 
 def subject_of(finding: Finding) -> str:

@@ -395,10 +395,8 @@ def _before_first_snapshot(stored: Stored, position: int) -> bool:
     """Tell whether a commit at ``position`` precedes the oldest usable snapshot, so that it cannot be undone."""
     try:
         stored.plan(position)
-    except Refused:
+    except (Refused, NotFound):  # without any snapshot, the first one will also be too late
         return True
-    except NotFound:  # there is no snapshot
-        pass
     return False
 
 

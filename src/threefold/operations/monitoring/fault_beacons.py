@@ -7,7 +7,7 @@ again. It depends on timing, and is granted when no store answers. Its failure r
 from __future__ import annotations
 
 import os
-from dataclasses import asdict, fields
+from dataclasses import asdict
 from typing import Any, Final, NamedTuple
 
 import psutil
@@ -15,7 +15,7 @@ import psutil
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
-from threefold.operations.monitoring.fault_log import FaultEntry
+from threefold.operations.monitoring.fault_log import FaultEntry, entry_from
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 
@@ -44,11 +44,7 @@ async def write_entries(access: StoreAccess, entries: list[FaultEntry]) -> bool:
 
 
 def _entries(record: dict[str, Any]) -> list[FaultEntry]:
-    names = [field.name for field in fields(FaultEntry) if field.name != "pending"]
-    return [
-        FaultEntry(**{name: each[name] for name in names if name in each}, pending=tuple(each["pending"]))
-        for each in record["entries"]
-    ]
+    return [entry_from(each) for each in record["entries"]]
 
 
 def _seal(access: StoreAccess, record: object, key: str) -> bytes:

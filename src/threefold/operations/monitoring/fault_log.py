@@ -6,14 +6,28 @@ can continue with its own copy while the stores are unavailable.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass, replace
-from typing import Final
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, fields, replace
+from typing import Any, Final, Literal
 
 from threefold.kernel.finding import Finding, Severity
 
+EVENT: Final = "event/"  # the prefix of the entries about events (event_rules.py)
 _MAX_SKEW_S: Final = 900.0
 _MAX_ENTRIES: Final = 200  # and the newest entry of each fault
+
+Stage = Literal["began", "worse", "continues", "reminder", "over"]
+
+
+@dataclass(frozen=True, slots=True)
+class Telling:
+    """What an entry about an event adds. ``lead`` is the message's fault, and ``faults`` has ids with their texts."""
+
+    stage: Stage = "began"
+    lead: str = ""
+    meaning: str = ""
+    points: tuple[str, ...] = ()
+    faults: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +45,33 @@ class FaultEntry:
     pending: tuple[str, ...]
     critical: bool = False  # earlier releases do not record it
     happened: float = 0.0  # the time of the event, if a wrong clock has dated the previous entry far later
+    in_event: bool = False  # the grouped receivers learn of this fault through an event
+    telling: Telling = Telling()
+
+    @property
+    def is_event(self) -> bool:
+        """Return whether the entry is about an event, and not about a single fault."""
+        return self.fault.startswith(EVENT)
+
+    @property
+    def finding(self) -> Finding:
+        """Return the finding that the entry has recorded."""
+        if not self.began:
+            return Finding(self.fault, Severity.OK, self.text, self.hint)
+        lesser = Severity.UNKNOWN if self.fault == "protection" else Severity.WARNING
+        return Finding(self.fault, Severity.CRITICAL if self.critical else lesser, self.text, self.hint)
+
+
+def entry_from(record: Mapping[str, Any]) -> FaultEntry:
+    """Read a stored entry. An earlier release that has rewritten the log has dropped the fields that it lacks."""
+    known = {each.name: record[each.name] for each in fields(FaultEntry) if each.name in record}
+    known["pending"] = tuple(record["pending"])
+    if told := record.get("telling"):
+        faults = tuple((fault, text) for fault, text in told["faults"])
+        known["telling"] = Telling(told["stage"], told["lead"], told["meaning"], tuple(told["points"]), faults)
+    elif record["fault"].startswith(EVENT):
+        known["telling"] = Telling("began" if record["began"] else "over", record["fault"].removeprefix(EVENT))
+    return FaultEntry(**known)
 
 
 class FaultLog:
@@ -41,7 +82,7 @@ class FaultLog:
         return {entry.fault: entry for entry in self.entries}
 
     def open_faults(self) -> set[str]:
-        return {fault for fault, entry in self.newest().items() if entry.began}
+        return {fault for fault, entry in self.newest().items() if entry.began and not entry.is_event}
 
     def merge(self, entries: Iterable[FaultEntry]) -> None:
         by_id = {entry.id: entry for entry in self.entries}
@@ -52,8 +93,10 @@ class FaultLog:
         newest = self.newest()
         self.entries[:-_MAX_ENTRIES] = [each for each in self.entries[:-_MAX_ENTRIES] if newest[each.fault] is each]
 
-    def add(self, finding: Finding, entry_id: str, at: float, sender: str, channels: tuple[str, ...]) -> None:
-        """Record a change that happened ``at``. It follows the fault's previous entry even if the clocks differ."""
+    def next_entry(
+        self, finding: Finding, entry_id: str, at: float, sender: str, channels: tuple[str, ...]
+    ) -> FaultEntry:
+        """Build the entry for a change. It follows the fault's previous entry even if the clocks differ."""
         before = self.newest().get(finding.id)
         position = max(at, before.at + 0.001) if before else at
         happened = at if position - at > _MAX_SKEW_S else 0.0
@@ -61,12 +104,8 @@ class FaultLog:
         since = min(before.since, shown) if before and not finding.is_fault else shown
         fault, text, hint = finding.id, finding.text, finding.remedy
         critical = before.critical if before and not finding.is_fault else finding.severity is Severity.CRITICAL
-        self.merge(
-            [
-                FaultEntry(
-                    entry_id, fault, finding.is_fault, position, since, text, hint, sender, channels, critical, happened
-                )
-            ]
+        return FaultEntry(
+            entry_id, fault, finding.is_fault, position, since, text, hint, sender, channels, critical, happened
         )
 
     def delivered(self, entry: FaultEntry, channel: str) -> None:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
+from textwrap import shorten
 from typing import Any, Final
 
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.operations.monitoring.fault_log import FaultEntry
 
+_STAGES: Final = {"worse": "it got worse: ", "continues": "not over yet: ", "reminder": "reminder: "}
+_SUBJECT_CHARACTERS: Final = 120
 # Receivers rely on these kinds being critical, and on "files" being a warning. Other alerts follow their finding.
 _CRITICAL: Final = frozenset(
     {
@@ -42,13 +45,38 @@ class Message:
 
 
 def fault_message(system: str, entry: FaultEntry) -> Message:
-    at, since = (datetime.fromtimestamp(int(each), UTC) for each in (entry.happened or entry.at, entry.since))
+    """Build the message for an entry of the fault log. That of an event has all fields of a single fault's."""
+    if not entry.is_event:
+        return _single_message(system, entry)
+    told = entry.telling
+    single = _single_message(system, replace(entry, fault=told.lead))
+    label = single.facts["severity"].upper() if entry.began else "RESOLVED"
+    headline = f"{system}: {label}: {_STAGES.get(told.stage, '')}{entry.text}"
+    lines = [headline, told.meaning, entry.hint and f"What to do: {entry.hint}"]
+    lines.append(f"{_period(entry)}, reported from {entry.sender.rpartition(' on ')[2]}.")
+    faults = [{"fault": fault, "summary": text} for fault, text in told.faults]
+    facts = {**single.facts, "stage": told.stage, "meaning": told.meaning, "faults": faults}
+    subject = shorten(headline, _SUBJECT_CHARACTERS, placeholder=" ...")
+    return replace(single, subject=subject, text="\n".join(filter(None, lines)), facts=facts)
+
+
+def _times(entry: FaultEntry) -> tuple[datetime, datetime]:
+    """Return when the fault began, and the time of this entry."""
+    return datetime.fromtimestamp(int(entry.since), UTC), datetime.fromtimestamp(int(entry.happened or entry.at), UTC)
+
+
+def _period(entry: FaultEntry) -> str:
+    since, at = map(_moment, _times(entry))
+    return f"Since {since}" if entry.began else f"It lasted from {since} to {at}"
+
+
+def _single_message(system: str, entry: FaultEntry) -> Message:
+    since, at = _times(entry)
     kind = entry.fault.partition("/")[0]
     is_critical = kind in _CRITICAL or (entry.critical and kind != "files")
     severity = "critical" if is_critical else "warning"
     headline = f"{system}: {severity.upper() if entry.began else 'RESOLVED'}: "
-    period = f"Since {_moment(since)}" if entry.began else f"It lasted from {_moment(since)} to {_moment(at)}"
-    text = f"{headline}{entry.text}\n{period}, reported by {entry.sender}."
+    text = f"{headline}{entry.text}\n{_period(entry)}, reported by {entry.sender}."
     facts = {
         "fault": entry.fault,
         "severity": severity,

@@ -3,21 +3,30 @@
 Every process that observes a system runs a notifier. The first one that has news takes the sender's lock, adds an entry
 to the fault log in the stores, and delivers it. The others find the entry there, and so does a restarted process. Any
 of them delivers what is still pending.
+
+A grouped receiver gets the entries about events (event_rules.py) in place of those about single faults. For those, the
+processes of one machine also share the log in a file (local_log.py).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Final
 
+from threefold.engine.health.causes import interrupts
 from threefold.kernel.clock import Clock
 from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.hints import Shell, as_typed
 from threefold.kernel.report import Report
 from threefold.operations.monitoring.channels import Channel, deliver
+from threefold.operations.monitoring.event_rules import EventRules, Step, View
 from threefold.operations.monitoring.fault_beacons import SenderLock, read_entries, write_entries
-from threefold.operations.monitoring.fault_log import FaultLog
+from threefold.operations.monitoring.fault_log import FaultEntry, FaultLog
+from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.messages import fault_message
 from threefold.operations.monitoring.stored_facts import StoreAccess
 
@@ -28,12 +37,23 @@ UNREACHABLE: Final = "alerts-unreachable"
 _OBSERVATION_LAG_S: Final = 12.0
 _READ_INTERVAL_S: Final = 300.0
 _MAX_RETRY_PAUSE_S: Final = 60.0
+_URGENT_S: Final = 1.5  # an announcement waits this long for the stores, and for another sender
 _MAX_SENDING_S: Final = 15.0  # no further delivery begins after this time, because the lock expires
 
 
 def receiver_of(finding: Finding) -> str:
     """Return the receiver that cannot get alerts according to this finding, or "" for any other finding."""
     return finding.id.partition("/")[2] if finding.kind in {UNDELIVERED, UNREACHABLE} else ""
+
+
+@dataclass(frozen=True, slots=True)
+class Grouping:
+    """The receivers that get one message for each event, and what decides on those messages."""
+
+    receivers: frozenset[str]
+    rules: EventRules
+    local: LocalLog
+    shell: Shell  # the reader's, for the commands in a message
 
 
 class Notifier:
@@ -44,6 +64,7 @@ class Notifier:
 
     def __init__(self, system: str, sender: str, clock: Clock, report: Report) -> None:
         self.channels: Mapping[str, Channel] = {}
+        self.grouping: Grouping | None = None
         self.access: StoreAccess | None = None
         self.log = FaultLog()
         self.failures: dict[str, str] = {}  # by channel: why its pending messages were not delivered
@@ -53,6 +74,7 @@ class Notifier:
         self._report = report
         self._lock = SenderLock(clock.new_id())
         self._findings: Mapping[Finding, float] = {}
+        self._view: View | None = None
         self._foreign_at: dict[str, float] = {}  # by fault: when another process's newest entry was first read
         self._announced: dict[str, float] = {}  # by fault: the start of the finding that the log has covered
         self._unsaved = False
@@ -61,8 +83,16 @@ class Notifier:
         self._wake = asyncio.Event()
         self._delivering = asyncio.Lock()
 
-    def observe(self, findings: Mapping[Finding, float]) -> None:
-        """Take the current findings, as `Debouncer.lasting` returns them, and wake the sender if it has work."""
+    def observe(self, findings: Mapping[Finding, float], view: View | None = None) -> None:
+        """Take the current findings, as `Debouncer.lasting` returns them, and wake the sender if it has work.
+
+        Without a ``view``, this process leaves the events to others.
+        """
+        self._view = view
+        if self.grouping and view:
+            faults = [each for each in view.findings if each.is_fault]
+            self.grouping.local.show(faults if any(map(interrupts, faults)) else [])
+            self._read_local()
         if not set(findings.values()) <= set(self._findings.values()):
             self._read_due = -inf
         self._findings = findings
@@ -71,12 +101,20 @@ class Notifier:
 
     async def announce(self, finding: Finding) -> None:
         """Send a message at once, without the sender's lock: for news that only this process has. It can repeat one."""
-        if self.channels and finding.is_fault != (finding.id in self.log.open_faults()):
-            self.log.add(
-                finding, self._clock.new_id(), self._clock.now().timestamp(), self._sender, tuple(self.channels)
-            )
-            await self._deliver()
-            await self.store_news()
+        if not self.channels or finding.is_fault == (finding.id in self.log.open_faults()):
+            return
+        if self.grouping:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_URGENT_S):
+                    await self._read()  # another machine may have reported this event
+        async with self._local_turn(_URGENT_S):
+            self._read_local()
+            self._add_fault(finding, self._clock.now().timestamp())
+            if self.grouping and finding.is_fault:
+                self._add_events(View([*self.grouping.local.seen(), finding], watches=False))
+            self._save_local()
+            await self._deliver(only_own=True)  # the holder of a lock may be delivering the others
+        await self.store_news()
 
     async def store_news(self) -> None:
         """Add this process's entries to the log in the stores, and keep those of the other processes."""
@@ -94,25 +132,73 @@ class Notifier:
         if not self._has_work() or (self.access and not await self._lock.acquire(self.access)):
             return
         await self._read()
-        if news := self._news():
-            offset = self._clock.now().timestamp() - self._clock.monotonic()
-            for each in news:
-                at = self._findings[each] + offset
-                receivers = tuple(name for name in self.channels if name != receiver_of(each))
-                self.log.add(each, self._clock.new_id(), at, self._sender, receivers)
-            self._pause_s = 1.0
-            self._mark_announced()
-            await self._save()
-        await self._deliver()
+        async with self._local_turn(_MAX_SENDING_S):
+            self._read_local()
+            if self._add_news():
+                self._pause_s = 1.0
+                self._mark_announced()
+                self._save_local()
+                await self._save()
+            await self._deliver()
         await self._save()
         if self.access:
             await self._lock.release(self.access)
         self._retry_due = self._clock.monotonic() + self._pause_s
         self._pause_s = min(2 * self._pause_s, _MAX_RETRY_PAUSE_S)
 
+    def _add_news(self) -> bool:
+        """Log the faults that have begun or ended, and the steps of the events. Returns whether there were any."""
+        news = self._news()
+        offset = self._clock.now().timestamp() - self._clock.monotonic()
+        for each in news:
+            self._add_fault(each, self._findings[each] + offset)
+        return self._add_events(self._view) or bool(news)
+
+    def _add_fault(self, finding: Finding, at: float) -> None:
+        """Log a single fault. A grouped receiver gets its end only if it has got its beginning, before an upgrade."""
+        before = self.log.newest().get(finding.id)
+        began_singly = not finding.is_fault and before is not None and not before.in_event
+        grouped = self.grouping.receivers if self.grouping and not began_singly else frozenset()
+        receivers = tuple(name for name in self.channels if name not in {receiver_of(finding), *grouped})
+        entry = self.log.next_entry(finding, self._clock.new_id(), at, self._sender, receivers)
+        self.log.merge([replace(entry, in_event=bool(grouped))])
+
+    def _add_events(self, view: View | None) -> bool:
+        """Log the next steps of the events. Returns whether there were any."""
+        if self.grouping is None:
+            return False
+        steps = self._steps(view)
+        for step in steps:
+            grouped = self.grouping.receivers if step.is_sent else frozenset()
+            receivers = tuple(sorted(grouped - {receiver_of(replace(step.finding, id=step.telling.lead))}))
+            now = self._clock.now().timestamp()
+            entry = self.log.next_entry(step.finding, self._clock.new_id(), now, self._sender, receivers)
+            hint = as_typed(entry.hint, self.grouping.shell)
+            self.log.merge([replace(entry, hint=hint, since=min(step.since, now), telling=step.telling)])
+        return bool(steps)
+
+    def _steps(self, view: View | None) -> list[Step]:
+        if self.grouping is None or view is None:
+            return []
+        return self.grouping.rules.steps(self.log, view, self._clock.now().timestamp(), self._clock.monotonic())
+
+    def _local_turn(self, wait_s: float) -> AbstractAsyncContextManager[None]:
+        return self.grouping.local.turn(wait_s) if self.grouping else nullcontext()
+
+    def _read_local(self) -> None:
+        if self.grouping:
+            self._merge(self.grouping.local.entries())
+
+    def _save_local(self) -> None:
+        if self.grouping:
+            self._read_local()  # a sender may have gone on without the lock
+            self.grouping.local.keep(self.log)
+
     def _has_work(self) -> bool:
         unfinished = self._unsaved or bool(self._pending_channels())
-        return bool(self._news()) or (unfinished and self._clock.monotonic() >= self._retry_due)
+        return bool(self._steps(self._view) or self._news()) or (
+            unfinished and self._clock.monotonic() >= self._retry_due
+        )
 
     def _pending_channels(self) -> set[str]:
         return {name for entry in self.log.entries for name in entry.pending if name in self.channels}
@@ -137,9 +223,13 @@ class Notifier:
             return
         self._read_due = self._clock.monotonic() + _READ_INTERVAL_S
         entries, complete = await read_entries(self.access)
-        known, now = {entry.id for entry in self.log.entries}, self._clock.monotonic()
         if not complete:
-            self._read_due = min(self._read_due, now + _MAX_RETRY_PAUSE_S)
+            self._read_due = min(self._read_due, self._clock.monotonic() + _MAX_RETRY_PAUSE_S)
+        self._merge(entries)
+
+    def _merge(self, entries: Iterable[FaultEntry]) -> None:
+        """Take in the entries of other processes."""
+        known, now = {entry.id for entry in self.log.entries}, self._clock.monotonic()
         self.log.merge(entries)
         self._foreign_at |= {fault: now for fault, entry in self.log.newest().items() if entry.id not in known}
         self._mark_announced()
@@ -148,15 +238,18 @@ class Notifier:
     async def _save(self) -> None:
         self._unsaved = self.access is None or not await write_entries(self.access, self.log.entries)
 
-    async def _deliver(self) -> None:
+    async def _deliver(self, *, only_own: bool = False) -> None:
         async with self._delivering:
-            await asyncio.gather(*(self._deliver_pending(name, channel) for name, channel in self.channels.items()))
+            entries = [each for each in self.log.entries if each.sender == self._sender or not only_own]
+            await asyncio.gather(
+                *(self._deliver_pending(name, channel, entries) for name, channel in self.channels.items())
+            )
 
-    async def _deliver_pending(self, name: str, channel: Channel) -> None:
+    async def _deliver_pending(self, name: str, channel: Channel, entries: Iterable[FaultEntry]) -> None:
         """The messages of one fault stay in order. One that is rejected does not block those of other faults."""
         deadline = self._clock.monotonic() + _MAX_SENDING_S
         blocked: set[str] = set()
-        for entry in [each for each in self.log.entries if name in each.pending]:
+        for entry in [each for each in entries if name in each.pending]:
             if entry.fault in blocked or self._clock.monotonic() > deadline:
                 continue
             message = fault_message(self._system, entry)
@@ -165,6 +258,7 @@ class Notifier:
                 self._failed(name, reason)
             else:
                 self.log.delivered(entry, name)
+                self._save_local()
                 self._report("alert delivered", to=name, subject=message.subject)
         if not blocked:
             self.failures.pop(name, None)

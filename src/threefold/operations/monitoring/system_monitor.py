@@ -16,6 +16,7 @@ from typing import Final
 
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import find_leader
+from threefold.engine.health.causes import interrupts
 from threefold.engine.health.checks import reported
 from threefold.engine.health.judgement import Setup, Surroundings
 from threefold.engine.health.leader_feed import LeaderFeed
@@ -31,6 +32,7 @@ from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults, guard_faults, system_metrics
 from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of
+from threefold.operations.monitoring.event_rules import View
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
 from threefold.operations.monitoring.loss_watch import LossWatch
@@ -38,6 +40,7 @@ from threefold.operations.monitoring.notifier import Notifier, receiver_of
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.operations.monitoring.source_fault import SourceFault
+from threefold.operations.monitoring.start_grace import StartGrace
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.monitoring.writable_servers import WritableServers
 
@@ -69,6 +72,9 @@ class SystemMonitor:
         self.setup = Setup()
         self.heartbeat: Heartbeat | None = None
         self.checks = CheckRunner((), tuple, clock)
+        self.sets_up: Callable[[], bool] = lambda: False  # whether `threefold up` is setting the system up
+        self.boots = False  # whether the machine's boot has started this process
+        self._grace = StartGrace()
         self._clock = clock
         self._report = report
         self._access: StoreAccess | None = None
@@ -130,8 +136,22 @@ class SystemMonitor:
             await self._wake_leader()
             condition = self._evaluate()
             if self.notifier.channels:
-                findings, now = self._findings(condition), self._clock.monotonic()
-                self.notifier.observe(self._debouncer.lasting(findings, now, self.limits.delay_s))
+                self._notify(condition)
+
+    def _notify(self, condition: Condition) -> None:
+        """Give the notifier the findings that have lasted, and the reasons of the state, which show their cause."""
+        state = condition.assessment
+        findings = self._grace.applied(
+            list(self._findings(condition)),
+            state,
+            sets_up=self.sets_up(),
+            boots=self.boots,
+            has_failed=self._failure is not None,
+        )
+        lasting = self._debouncer.lasting(findings, self._clock.monotonic(), self.limits.delay_s)
+        ids = {each.id for each in findings if each.is_fault}
+        reasons = [each for each in state.reasons if each.id not in ids and interrupts(each)]
+        self.notifier.observe(lasting, View([*reasons, *findings], of_production=self.feed.not_production is None))
 
     def samples(self) -> Iterator[Sample]:
         yield from system_metrics.of_condition(self._evaluate())

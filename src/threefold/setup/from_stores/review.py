@@ -41,7 +41,7 @@ HARMLESS: Final = {
     "everything notice",
     "records": "lock_timeout statement_timeout",
     "alerts": "faults delay max_snapshot_age max_scrub_age max_drill_age max_upgrade_age max_files_lag refresh rows "
-    "table_percent table_rows ignore interval",
+    "table_percent table_rows ignore interval messages webhook_messages reminder",
     "drill": "every next_due plan",
     "drill.plan": "name scenario rto rpo version approved_by participants database user timeout owner resolve_days",
     "plan": "",

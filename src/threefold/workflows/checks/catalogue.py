@@ -122,7 +122,7 @@ def _of_stores(context: Context) -> list[Check]:
         Check(
             "store-room",
             "the stores have room",
-            partial(store_room.check_stores, context.parts.stores, may_ask=not context.in_leader),
+            partial(disks.check_store_room, context),
             (store_room.KIND,),
             every_s=_at_most(_LOCAL_S, context),
             in_status=InStatus.ALWAYS,

@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.health.causes import ON_OWN_DISK
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.threads import in_own_thread
 from threefold.kernel.words import size
 from threefold.postgres.sql import read_only_session
 from threefold.workflows.checks.context import Context
+from threefold.workflows.checks.store_room import check_stores
 
 OWN: Final = "own-disk"
 PRIMARY: Final = "primary-disk"
@@ -44,9 +47,26 @@ async def check_primary(context: Context) -> list[Finding]:
         return []
     data = Path(row["data"])
     folders = [data, data / "pg_wal", *(data / each for each in row["tablespaces"] if each)]
-    cause = await _first_shortage(folders, 2 * row["max_wal_bytes"])
+    cause = await _first_shortage(folders, 2 * row["max_wal_bytes"], context.settings.folder)
     remedy = "free room there, or enlarge the disk; never delete files in pg_wal"
     return [Finding(PRIMARY, Severity.WARNING, cause, remedy, "PostgreSQL stops when it is full")] if cause else []
+
+
+async def check_store_room(context: Context) -> list[Finding]:
+    """Warn of each store that lacks room, and say if it is a local one on the disk of Threefold's folder."""
+    own = context.settings.folder
+    findings = []
+    for each in await check_stores(context.parts.stores, may_ask=not context.in_leader):
+        is_here = each.is_fault and await _is_same_disk(own / "storage" / each.id.partition("/")[2], own)
+        findings.append(replace(each, cause=each.cause + ON_OWN_DISK) if is_here else each)
+    return findings
+
+
+async def _is_same_disk(one: Path, other: Path) -> bool:
+    try:
+        return await asyncio.wrap_future(in_own_thread(lambda: one.stat().st_dev == other.stat().st_dev))
+    except OSError:
+        return False
 
 
 def shortage(disk: os.statvfs_result, wanted_bytes: int) -> str:
@@ -59,12 +79,14 @@ def shortage(disk: os.statvfs_result, wanted_bytes: int) -> str:
     return ""
 
 
-async def _first_shortage(folders: list[Path], wanted_bytes: int) -> str:
+async def _first_shortage(folders: list[Path], wanted_bytes: int, own: Path | None = None) -> str:
+    """Describe the first disk that lacks room, and say if it is also that of Threefold's folder ``own``."""
     for folder in folders:
         try:  # a network disk can hang, and must not take a thread that the protection needs
             disk = await asyncio.wrap_future(in_own_thread(partial(os.statvfs, folder)))
         except OSError:  # absent, or inside a folder that only PostgreSQL may enter
             continue
         if lack := shortage(disk, wanted_bytes):
-            return f"the disk of {folder} on {socket.gethostname()} {lack}"
+            shared = ON_OWN_DISK if own and await _is_same_disk(folder, own) else ""
+            return f"the disk of {folder} on {socket.gethostname()} {lack}{shared}"
     return ""

@@ -13,7 +13,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from threefold.assembly.bootstrap.alerts import channels_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.guard import guard_files, store_addresses
 from threefold.assembly.settings.sections import Settings
@@ -36,11 +35,11 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.monitoring import guard_faults
-from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.period_keys import place_of
 from threefold.storage.stores.patience import line_timeout
+from threefold.workflows.serving.notifiers import apply_settings, new_notifier
 from threefold.workflows.status.health import setup_of
 
 _READ_TIMEOUT_S: Final = 3.0
@@ -70,9 +69,8 @@ class GuardRecorder:
         self._ended: set[str] = set()
         self._failure = ""
         self._alerting = asyncio.Lock()
-        sender = f"threefold guard on {socket.gethostname()}"
-        self._notifier = Notifier(settings.system.name, sender, clock, log_event)
-        self._notifier.channels = channels_of(settings) if settings.alerts.faults else {}
+        self._notifier = new_notifier(settings.system.name, "guard", clock)
+        apply_settings(self._notifier, settings, clock)
 
     def set_order(self, order: Order) -> None:
         self._order, self._changed_at = order, self._clock.monotonic()

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import socket
+import os
 from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final, Self
 
-from threefold.assembly.bootstrap.alerts import channels_of
 from threefold.assembly.bootstrap.components import open_parts, primary_of
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
@@ -18,15 +17,17 @@ from threefold.engine.health.commit_wait import PrimaryState
 from threefold.engine.protect.primary_watch import PrimaryLink
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.report import log_event
+from threefold.kernel.planned import STOP_MARK, handed_over, is_stop_planned
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.workflows.serving.notifiers import apply_settings, new_notifier
 from threefold.workflows.status.health import setup_of
 
 _MIN_RUN_S: Final = 30.0  # a process that fails at each start must not send a message each time
-_TIMEOUT_S: Final = 10.0
+_TIMEOUT_S: Final = 13.0
 _STORES_S: Final = 4.0
+_SERVER_FIRST_S: Final = 2.0  # if the DRaaS server ends too, its message covers the agent
 _POLL_S: Final = 0.1
 _OWN_SENDER_POLLS: Final = 3  # until the WAL sender of this process has ended
 _ABSENT_POLLS: Final = 5  # a waiting successor connects anew when it takes over
@@ -62,21 +63,28 @@ class LastAlert:
     async def __aexit__(self, *_: object) -> None:
         if guard_files(self._settings).role() is not None:  # the end of this process means nothing to production
             return
-        channels = channels_of(self._settings) if self._settings.alerts.faults else {}
-        if channels and (self._was_stopped() or self._clock.monotonic() - self._began > _MIN_RUN_S):
-            verb = "protect" if self._standby == APPLICATION_NAME else "files"
-            notifier = Notifier(
-                self._settings.system.name, f"threefold {verb} on {socket.gethostname()}", self._clock, log_event
-            )
-            notifier.channels = channels
+        if self._was_stopped() and self._is_planned():
+            return
+        verb = "protect" if self._standby == APPLICATION_NAME else "files"
+        notifier = new_notifier(self._settings.system.name, verb, self._clock)
+        apply_settings(notifier, self._settings, self._clock)
+        if notifier.channels and (self._was_stopped() or self._clock.monotonic() - self._began > _MIN_RUN_S):
             with suppress(ThreefoldError, TimeoutError):
                 async with asyncio.timeout(_TIMEOUT_S):
                     await self._send(notifier)
+
+    def _is_planned(self) -> bool:
+        """Decide whether a successor is on its way, however long it needs. If it then fails, it reports that itself."""
+        name = "protect" if self._standby == APPLICATION_NAME else self._standby.removeprefix(f"{APPLICATION_NAME}_")
+        is_handed_over = STOP_MARK not in os.environ and name in handed_over(self._settings.folder)
+        return is_handed_over or is_stop_planned(self._settings.system.name, self._clock)
 
     async def _send(self, notifier: Notifier) -> None:
         state = await self._without_successor(primary_of(self._settings, self._dsn))
         if state is None:
             return
+        if notifier.grouping and self._standby != APPLICATION_NAME:
+            await self._clock.sleep(_SERVER_FIRST_S)
         await notifier.announce(faults.of_ended_standby(self._standby, state, setup_of(self._settings)))
         async with asyncio.timeout(_STORES_S), open_parts(self._settings, two_suffice=True) as parts:
             notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)

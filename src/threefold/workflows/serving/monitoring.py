@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-import socket
+import os
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from typing import Final
 
-from threefold.assembly.bootstrap.alerts import channels_of, check_secrets, heartbeat_url, receivers_of
+import psutil
+
+from threefold.assembly.bootstrap.alerts import check_secrets, heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
@@ -14,19 +17,22 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.planned import STOP_MARK, SetUpMark
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
-from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
+from threefold.workflows.serving.notifiers import apply_settings, new_notifier
 from threefold.workflows.status.file_sets import wanted_sets
 from threefold.workflows.status.health import setup_of
+
+_BOOT_S: Final = 180.0
 
 
 class Monitors:
@@ -43,7 +49,7 @@ class Monitors:
     async def system(self, name: str) -> AsyncIterator[Callable[[Exception], None]]:
         """Report this system until the block ends, whether or not its work runs. Yields a callback for its errors."""
         clock = SystemClock()
-        notifier = Notifier(name, f"threefold {self._process} on {socket.gethostname()}", clock, log_event)
+        notifier = new_notifier(name, self._process, clock)
         monitor = self._systems[name] = SystemMonitor(notifier, clock, log_event)
         not_ready = monitor.not_protecting if self._process == "protect" else monitor.not_observing
         try:
@@ -141,6 +147,13 @@ def _site_faults(settings: Settings) -> SiteFaults:
     )
 
 
+def _is_started_by_boot() -> bool:
+    """Decide whether this is a service that has started within minutes of systemd itself."""
+    with suppress(psutil.Error):
+        return STOP_MARK in os.environ and psutil.Process().create_time() - psutil.Process(1).create_time() < _BOOT_S
+    return False
+
+
 def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     alerts = settings.alerts
     max_ages = {
@@ -151,7 +164,9 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     max_ages_s = {task: age.total_seconds() for task, age in max_ages.items()}
     delay_s, refresh_s = alerts.delay.total_seconds(), alerts.refresh.total_seconds()
     monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s, schedule_of(settings))
-    monitor.notifier.channels = channels_of(settings) if alerts.faults else {}
+    apply_settings(monitor.notifier, settings, SystemClock())
+    monitor.sets_up = SetUpMark(settings.folder, SystemClock()).holds
+    monitor.boots = _is_started_by_boot()
     monitor.source, monitor.sites, monitor.setup = _source_fault(settings), _site_faults(settings), setup_of(settings)
     monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
     monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())

@@ -12,8 +12,8 @@ from threefold.workflows.status.setup_list import enabled_units
 
 def setup_of(settings: Settings) -> Setup:
     """The limit, and the commands with which this user starts the processes or ends the wait."""
-    folder, name, limit = settings.folder, settings.system.name, settings.system.max_wait
-    file = next((path for each in (name, "threefold") if _exists(path := folder / f"{each}.toml")), None)
+    folder, limit = settings.folder, settings.system.max_wait
+    file = settings_file(settings)
     config = f" --config {quote(str(file))}" if file else ""
     has_home = file is not None and file.name == "threefold.toml"
     up = f"threefold up {quote(str(folder))}" if has_home and _exists(folder / "up.lock") else ""
@@ -29,6 +29,12 @@ def setup_of(settings: Settings) -> Setup:
         if has_home
         else "on the primary: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
     )
+
+
+def settings_file(settings: Settings) -> Path | None:
+    """Find the file of these settings, if it has one of the usual names."""
+    paths = (settings.folder / f"{name}.toml" for name in (settings.system.name, "threefold"))
+    return next(filter(_exists, paths), None)
 
 
 def _exists(path: Path) -> bool:

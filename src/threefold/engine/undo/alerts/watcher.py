@@ -10,11 +10,12 @@ import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.engine.recover.plan.log import LogExtent, OpenLog
+from threefold.engine.recover.plan.replay_plan import usable_snapshots
 from threefold.engine.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
 from threefold.engine.undo.alerts.detector import MassChange, MassChangeDetector
 from threefold.engine.undo.alerts.follower import LogFollower
@@ -33,8 +34,10 @@ from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import Report
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
 
 _FIRST_LOOKBACK: Final = timedelta(minutes=1)
+_NO_UNDO: Final = " (before the first snapshot, so it cannot be undone)"
 _MAX_SHOWN: Final = 20
 _MAX_PENDING: Final = 1000
 _MAX_TABLES: Final = 50  # in one alert
@@ -110,6 +113,7 @@ class _Watcher:
         self._detector = MassChangeDetector(setup.rules, setup.live)
         self._changed, self._raised = asyncio.Event(), asyncio.Event()
         self._watching = False
+        self._undoable_in: tuple[int, int] | None = None  # the part and timeline in which all further changes are
         self._unreadable: set[str] = set()
         self._began_at = setup.clock.monotonic()
 
@@ -220,12 +224,28 @@ class _Watcher:
             self._report("some changes are not checked: their log is pruned", level="warning", until=str(scanner.start))
 
     async def _raise_alerts(self, scanner: LogScanner, extent: LogExtent, *, newest: bool) -> None:
-        """Raise an alert for each mass change after the watcher's position, and advance the position behind them."""
+        """Raise an alert for each mass change after the watcher's position, and advance the position behind them.
+
+        A change that precedes both the first snapshot and the first watcher is from before the protection.
+        """
         async with aclosing(self._detector.scan(scanner, self._state.position)) as steps:
             async for position, found in steps:
                 for each in found:
-                    self._raise(self._alert(each, extent, newest=newest))
+                    alert = self._alert(each, extent, newest=newest)
+                    if not newest or await self._follows_snapshot(each, extent):
+                        self._raise(alert)
+                    elif each.change.at >= datetime.fromisoformat(self._state.since) + _FIRST_LOOKBACK:
+                        self._raise(replace(alert, summary=alert.summary + _NO_UNDO, command=""))
                 self._state.position = position
+
+    async def _follows_snapshot(self, found: MassChange, extent: LogExtent) -> bool:
+        """Decide whether a snapshot precedes a change, as its undo needs. Raises Unavailable."""
+        place = (extent.part, extent.timeline)
+        if self._undoable_in != place:
+            catalogue = await Vault(self._setup.stores, self._setup.keyring, self._clock).catalogue()
+            if any(each.stop <= found.commit for each in usable_snapshots(catalogue.summaries, extent)):
+                self._undoable_in = place
+        return self._undoable_in == place
 
     def _enter(self, extent: LogExtent) -> None:
         """Move the watcher's position to fit the part and the timeline of the log that is about to be checked.

@@ -1,0 +1,40 @@
+"""Builds a process's notifier, and gives it the receivers of [alerts]."""
+
+from __future__ import annotations
+
+import socket
+
+from threefold.assembly.bootstrap.alerts import channels_of
+from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.settings.sections import Settings
+from threefold.kernel.clock import Clock
+from threefold.kernel.hints import Shell
+from threefold.kernel.report import log_event
+from threefold.kernel.user_shell import any_shell
+from threefold.operations.monitoring.event_rules import EventRules
+from threefold.operations.monitoring.local_log import LocalLog
+from threefold.operations.monitoring.notifier import Grouping, Notifier
+from threefold.workflows.status.health import settings_file, setup_of
+
+
+def new_notifier(system: str, verb: str, clock: Clock) -> Notifier:
+    """Create the notifier of `threefold VERB`, without receivers."""
+    return Notifier(system, f"threefold {verb} on {socket.gethostname()}", clock, log_event)
+
+
+def apply_settings(notifier: Notifier, settings: Settings, clock: Clock) -> None:
+    """Apply [alerts] to a notifier."""
+    alerts = settings.alerts
+    notifier.channels = channels_of(settings) if alerts.faults else {}
+    grouped = frozenset(filter(alerts.is_grouped, notifier.channels))
+    if not grouped:
+        notifier.grouping = None
+        return
+    # A failing system applies its settings at each attempt, which must not restart the rules' waits.
+    rules = notifier.grouping.rules if notifier.grouping else EventRules()
+    rules.setup = setup_of(settings)
+    rules.reminder_s = alerts.reminder.total_seconds()
+    file = settings_file(settings)
+    shell = any_shell(file) if file else Shell()
+    notifier.grouping = Grouping(grouped, rules, LocalLog(guard_files(settings), clock), shell)
+    notifier.grouping.local.reserve()

@@ -1,0 +1,49 @@
+"""The cause is found among the findings that the judgement really gives, and nothing unrelated hides behind it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.console.states import ENDED, GOING_ON, NO_ANSWER, NOBODY_SAVES, STORE_DOWN, judged
+from threefold.engine.health.cause_words import what_happened
+from threefold.engine.health.causes import ON_OWN_DISK, Origin, events_of
+from threefold.engine.health.commit_wait import WAIT, Effect, commit_finding, stalled_agent
+from threefold.engine.health.protection import Commits, LeaderSeen
+from threefold.kernel.finding import Finding, Severity
+
+AGENT_STALLS = Commits((commit_finding(Effect.BLOCKED, WAIT + stalled_agent("threefold_files")),))
+ALL_SILENT = judged(commits=AGENT_STALLS, seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3"))
+NO_DATABASE = judged(commits=NO_ANSWER, seen=LeaderSeen("waiting-for-primary", "", 1))
+
+
+@pytest.mark.parametrize(
+    ("status", "origin", "words"),
+    [
+        (STORE_DOWN, None, "S3 does not answer"),
+        (NOBODY_SAVES, Origin.STORES, "the stores S2 and S3 are unavailable"),
+        (GOING_ON, Origin.STORES, "the stores S2 and S3 are unavailable"),
+        (ALL_SILENT, Origin.STORES, "the stores S1, S2 and S3 are unavailable"),
+        (NO_DATABASE, Origin.DATABASE, "Threefold cannot query PostgreSQL"),
+        (judged(seen=ENDED), Origin.SERVICE, "Threefold (process 7) has ended"),
+    ],
+)
+def test_one_failure_is_one_event(status, origin, words) -> None:
+    (event,) = events_of(status.assessment.reasons)
+    assert event.origin is origin
+    assert what_happened(event).startswith(words)
+    assert set(event.findings) == set(status.assessment.reasons)
+
+
+@pytest.mark.parametrize(
+    "fault", ["loss/1", "writable-servers", "data-lost/log", "store-create-once/S1", "commit-wait/unconfirmed", "new"]
+)
+def test_no_outage_explains_another_fault(fault) -> None:
+    other = Finding(fault, Severity.CRITICAL, "something else")
+    for status in (ALL_SILENT, NO_DATABASE, GOING_ON):
+        assert other in [each.cause for each in events_of([*status.assessment.reasons, other])]
+
+
+def test_only_what_shares_a_disk_shares_its_event() -> None:
+    texts = {"primary-disk": ON_OWN_DISK, "own-disk": "", "store-room/S1": ON_OWN_DISK, "store-room/S2": ""}
+    events = events_of(Finding(fault, Severity.WARNING, f"little room{text}") for fault, text in texts.items())
+    assert [(each.cause.id, len(each.consequences)) for each in events] == [("own-disk", 2), ("store-room/S2", 0)]

@@ -1,0 +1,260 @@
+"""A grouped receiver gets one message for an event and one for its end, from all processes, in simulated time."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from dataclasses import asdict, replace
+
+import pytest
+
+from tests.support.monitoring.simulation import NAMES, WAITING, Node
+from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION
+from threefold.engine.health.checks import Check
+from threefold.engine.health.commit_wait import GOES_ON, Effect, PrimaryState, commit_finding, problems
+from threefold.engine.health.judgement import Setup
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.hints import Shell
+from threefold.kernel.planned import SetUpMark
+from threefold.kernel.report import discard_event
+from threefold.operations.monitoring import faults, guard_faults
+from threefold.operations.monitoring.event_rules import EventRules
+from threefold.operations.monitoring.fault_log import entry_from
+from threefold.operations.monitoring.local_log import LocalLog
+from threefold.operations.monitoring.notifier import Grouping, Notifier
+
+JARGON = r"DRaaS|epoch|leader|voting|timeline|durability|RPO|guard(?! --now)|slot|scrub|sentinel|fence|bridge"
+GOING_ON = replace(WAITING, problems=(commit_finding(Effect.UNCONFIRMED, GOES_ON),))
+NOT_SET_UP = replace(WAITING, problems=problems(PrimaryState(False, "", "on"), sync=True))
+NO_DATABASE = replace(WAITING, error="connection refused")
+SYMPTOM = guard_faults.going_on("the DRaaS server did not confirm commits", "")
+
+
+class Office:
+    """A leader and other senders on one machine, with a grouped and a single receiver."""
+
+    def __init__(self, simulated, folder) -> None:
+        self.world, self._folder = simulated, folder
+        self.got = {"phone": [], "webhook": []}
+        self.found = []
+        self.setup = Setup(limit_s=30)
+
+    def connect(self, notifier: Notifier, machine: str = "here") -> Notifier:
+        rules = EventRules()
+        rules.setup = self.setup
+        local = LocalLog(GuardFolder(self._folder / machine, "crm"), self.world.clock)
+        notifier.channels, notifier.grouping = self.got, Grouping(frozenset({"phone"}), rules, local, Shell())
+        return notifier
+
+    def node(self, *, leads: bool = True, machine: str = "here") -> Node:
+        async def found():
+            return self.found
+
+        node = Node(self.world, leads=leads)
+        node.run_checks(Check("any", "", found, ("data-lost", "own-disk", "scrub", "snapshot"), every_s=5))
+        node.monitor.setup = self.setup
+        self.connect(node.monitor.notifier, machine)
+        return node
+
+    def sender(self, name: str = "guard"):
+        notifier = self.connect(Notifier("crm", f"threefold {name} on here", self.world.clock, discard_event))
+        return lambda finding: self.world.tasks.append(asyncio.create_task(notifier.announce(finding)))
+
+    async def deliver(self, channel, message, now) -> str:
+        await self.world.clock.sleep(1)
+        if not self.world.receiver_error:
+            channel.append(message)
+        return self.world.receiver_error
+
+    async def after(self, seconds: float) -> list[str]:
+        before = len(self.got["phone"])
+        await self.world.clock.advance(seconds)
+        new = self.got["phone"][before:]
+        assert not [each.text for each in new if re.search(JARGON, each.text)]
+        return [f"{each.facts['fault']} {each.facts.get('stage', each.event)}" for each in new]
+
+    @property
+    def text(self) -> str:
+        return self.got["phone"][-1].text
+
+
+@pytest.fixture
+def office(world, tmp_path, monkeypatch) -> Office:
+    made = Office(world, tmp_path)
+    monkeypatch.setattr("threefold.operations.monitoring.notifier.deliver", made.deliver)
+    return made
+
+
+@pytest.mark.parametrize(("stores", "guard_after_s"), [(NAMES, 10), (NAMES, 38), (NAMES[:2], 90)])
+async def test_an_outage_of_the_stores_is_two_messages_whoever_is_first(office, stores, guard_after_s) -> None:
+    nodes, guard = [office.node(), office.node(leads=False)], office.sender()
+    assert await office.after(20) == []
+    for node in nodes:
+        node.cut(*stores)
+    sent = await office.after(guard_after_s)
+    office.world.commits = GOING_ON
+    guard(SYMPTOM)
+    assert sent + await office.after(200) == ["protection began"]
+    assert re.search("stores S1.* S2.* unavailable\n.*work goes on unprotected.*\nWhat to do: ", office.text)
+    for node in nodes:
+        node.cut()
+    assert await office.after(60) == [], "the stores have not caught up"
+    office.world.commits = WAITING
+    guard(guard_faults.period_ended(caught_up=True))
+    assert await office.after(200) == ["protection over"]
+
+    single, end = office.got["webhook"], office.got["phone"][-1]
+    expected = {"guard", "protection", *(f"store/{name}" for name in stores)}
+    assert sorted(each.facts["fault"] for each in single) == sorted([*expected] * 2)
+    assert {each["fault"] for each in end.facts["faults"]} == expected
+    assert all(isinstance(end.facts[name], type(value)) for name, value in single[0].facts.items())
+
+
+async def test_a_second_store_is_worse_and_one_message_ends_both(office) -> None:
+    leader = office.node()
+    office.node(leads=False, machine="elsewhere")
+    leader.cut("S1")
+    assert await office.after(60) == ["store/S1 began"]
+    leader.cut("S1", "S2")
+    assert await office.after(100) == ["protection began"]
+    leader.cut()
+    assert await office.after(200) == ["protection over"]
+
+
+async def test_a_store_that_stays_away_is_told_after_the_outage(office) -> None:
+    leader = office.node()
+    leader.cut(*NAMES)
+    assert await office.after(60) == ["protection began"]
+    leader.cut("S3")
+    assert await office.after(200) == ["protection over", "store/S3 began"]
+    assert "Still open: store S3" in office.got["phone"][-2].text
+    leader.cut()
+    assert await office.after(60) == ["store/S3 over"]
+
+
+async def test_an_outage_that_outlasts_its_cause_is_not_over(office) -> None:
+    leader = office.node()
+    leader.cut(*NAMES)
+    await office.after(60)
+    leader.cut()
+    office.world.commits = GOING_ON
+    assert await office.after(300) == ["protection continues"]
+
+
+async def test_a_loss_and_a_second_cause_are_told_during_an_outage(office) -> None:
+    office.node().cut(*NAMES)
+    await office.after(60)
+    office.found = [Finding("data-lost/log", Severity.CRITICAL, "the stores have lost data")]
+    assert await office.after(60) == ["data-lost/log began"]
+    office.world.commits = NO_DATABASE
+    assert await office.after(200) == ["protection worse"]
+    assert "PostgreSQL" in office.text
+    office.sender()(guard_faults.unlimited("the guard has ended", ""))
+    assert await office.after(60) == ["protection worse"]
+    assert "Nobody can save" in office.text
+
+
+async def test_without_a_limit_the_decision_to_go_on_is_news(office) -> None:
+    office.setup = Setup()
+    office.node().cut(*NAMES)
+    await office.after(60)
+    assert re.search("(?s)Nobody can save.*guard --now", office.text)
+    office.world.commits = GOING_ON
+    office.sender()(SYMPTOM)
+    assert await office.after(100) == ["protection worse"]
+
+
+async def test_a_full_disk_that_stops_postgresql_is_one_event(office) -> None:
+    office.node()
+    office.found = [Finding("own-disk", Severity.WARNING, "the disk of /dr has only 0 B free", "free room")]
+    office.world.commits = NO_DATABASE
+    assert await office.after(100) == ["protection began"]
+    assert office.text.startswith("crm: CRITICAL: the disk of /dr")
+    office.found, office.world.commits = [], WAITING
+    assert await office.after(100) == ["protection over"]
+
+
+async def test_the_next_leader_ends_what_three_other_processes_began(office) -> None:
+    office.world.tasks.append(asyncio.create_task(office.world.clock.sleep(1000)))
+    primary = PrimaryState(False, "", "on", guard=GUARD_SESSION)
+    office.sender("protect")(faults.of_ended_standby(APPLICATION_NAME, primary, office.setup))
+    office.sender("files")(faults.of_ended_standby("threefold_files", primary, office.setup))
+    office.sender()(guard_faults.going_on("the DRaaS server is not connected (too few stores answer)", ""))
+    assert await office.after(30) == ["protection began"]
+    office.node()
+    assert await office.after(200) == ["protection over"]
+
+
+async def test_reminders_and_a_receiver_that_was_away(office) -> None:
+    office.node().monitor.notifier.grouping.rules.reminder_s = 200
+    office.world.commits, office.world.receiver_error = NO_DATABASE, "refused"
+    assert await office.after(60) == []
+    office.world.receiver_error = ""
+    assert await office.after(420) == ["protection began", "protection reminder", "protection reminder"]
+    assert len({each.facts["since"] for each in office.got["phone"]}) == 1
+    assert len(office.got["webhook"]) == 1
+
+
+async def test_a_fault_that_an_earlier_release_has_sent_gets_only_its_end(office) -> None:
+    leader = office.node()
+    log = leader.monitor.notifier.log
+    record = asdict(log.next_entry(Finding("store/S1", Severity.WARNING, "away"), "1", 1.0, "old", ()))
+    del record["in_event"], record["telling"]
+    log.merge([entry_from(record)])
+    leader.cut("S1")
+    assert await office.after(60) == []
+    leader.cut()
+    assert await office.after(60) == ["store/S1 fault_ended"]
+
+
+async def test_a_folder_that_cannot_be_written_loses_no_message(office, tmp_path) -> None:
+    (tmp_path / "here").write_text("no folder")
+    office.node().cut(*NAMES)
+    assert await office.after(60) == ["protection began"]
+
+
+@pytest.mark.parametrize("end", ["succeeds", "hangs", "loses the stores"])
+async def test_a_set_up_alarms_only_if_it_fails(office, end) -> None:
+    leader = office.node()
+    leader.monitor.sets_up, office.world.commits = (lambda: True), NOT_SET_UP
+    await office.after(120)
+    assert office.got == {"phone": [], "webhook": []}
+    if end == "succeeds":
+        office.world.commits = WAITING
+        assert await office.after(60) == []
+        office.world.commits = NOT_SET_UP
+    elif end == "hangs":
+        leader.monitor.sets_up = lambda: False
+    else:
+        leader.cut(*NAMES)
+    assert await office.after(60) == ["protection began"]
+
+
+async def test_a_set_up_that_ends_without_a_snapshot_alarms_but_the_first_scrub_has_time(office) -> None:
+    leader = office.node()
+    leader.monitor.sets_up = lambda: True
+    office.found = list(
+        faults.of_tasks(dict.fromkeys(("snapshot", "scrub"), float("inf")), {"snapshot": 9e4, "scrub": 1})
+    )
+    assert await office.after(100) == []
+    leader.monitor.sets_up = lambda: False
+    assert await office.after(100) == ["snapshot began"]
+
+
+async def test_postgresql_has_two_minutes_after_a_boot(office) -> None:
+    office.node().monitor.boots, office.world.commits = True, NO_DATABASE
+    assert await office.after(100) == []
+    assert await office.after(60) == ["protection began"]
+
+
+def test_the_mark_of_a_set_up_expires_without_progress(tmp_path) -> None:
+    (tmp_path / "run").mkdir()
+    mark = SetUpMark(tmp_path, SystemClock())
+    mark.begin()
+    assert mark.holds()
+    os.utime(tmp_path / "run/setting-up", (0, SystemClock().now().timestamp() - 601))
+    mark.extend()  # as a nightly snapshot does
+    assert not mark.holds()
