@@ -94,7 +94,7 @@ async def test_stop_ends_although_a_worker_outlives_the_child_and_holds_its_outp
     finally:
         with suppress(psutil.NoSuchProcess):
             worker.kill()
-        await until(lambda: child._process.stdout.at_eof() and child._process.stderr.at_eof(), "end of the output")
+        await until(lambda: not child.state().pipes, "end of the output")
 
 
 async def test_a_line_of_any_length_is_passed_on(tmp_path: Path) -> None:

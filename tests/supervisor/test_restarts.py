@@ -120,7 +120,7 @@ def test_a_store_without_its_data_is_not_restarted(tmp_path: Path) -> None:
     stack = Stack(home, SystemClock(), lambda _, __: None)
     shutil.rmtree(home.storage("S3"))
     with pytest.raises(BadInput, match="missing or empty") as caught:
-        asyncio.run(stack._start_store_again(home.settings.store[2]))
+        asyncio.run(stack._start_store_again(stack._local(home.settings.store[2])))
     assert "--new-store S3" in caught.value.hint
     assert not home.storage("S3").exists()
 

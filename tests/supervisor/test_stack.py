@@ -18,6 +18,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Refused, ThreefoldError, Unavailable
 from threefold.setup.create import create_home
 from threefold.setup.home import Home
+from threefold.supervisor import servers
 from threefold.supervisor import stack as stack_module
 from threefold.supervisor.stack import Stack
 
@@ -76,7 +77,7 @@ def _stub_commands(
         children.append(_Child(list(lines), received, hangs))
         return children[-1]
 
-    monkeypatch.setattr(stack_module, "start", start)
+    monkeypatch.setattr(servers, "start", start)
     return children
 
 
@@ -197,7 +198,8 @@ def test_a_store_whose_port_is_in_use_is_not_created(home: Home, stack: Stack, m
     def taken(address: str, name: str) -> None:
         raise Refused(f"something answers at {address}: {name}")
 
-    monkeypatch.setattr(stack_module, "refuse_if_in_use", taken)
+    for module in (stack_module, servers):
+        monkeypatch.setattr(module, "refuse_if_in_use", taken)
     shutil.rmtree(home.storage("S3"))
     assert isinstance(asyncio.run(_outcome(stack.begin_store("S3"))), Refused)
     assert not home.storage("S3").exists()

@@ -22,8 +22,8 @@ def create_folder(folder: Path) -> None:
 
 
 @contextmanager
-def locked(folder: Path) -> Iterator[None]:
-    """Hold the lock of the console's folder during the block. Raises Refused if another console has it."""
+def locked(folder: Path) -> Iterator[int]:
+    """Hold the lock of the console's folder, and yield its descriptor. Raises Refused if another console has it."""
     try:
         file = (folder / LOCK).open("a")
     except OSError as error:
@@ -32,7 +32,7 @@ def locked(folder: Path) -> Iterator[None]:
         if not try_lock(file.fileno()):
             hint = "to print its links, repeat this command with --link"
             raise Refused(f"a console already runs with the folder {folder}", hint=hint)
-        yield
+        yield file.fileno()
 
 
 def note_url(folder: Path, url: str) -> None:

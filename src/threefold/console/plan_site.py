@@ -47,6 +47,10 @@ class KeptPlanSite:
                 self._site = await self._open(settings)
             return self._site
 
+    def is_only_copy(self) -> bool:
+        """Decide whether the plan could not be read again, because the stores did not answer the last time."""
+        return self._site is not None and isinstance(self._site.store_problem, Unavailable)
+
     async def close(self) -> None:
         await self._resources.aclose()
 
@@ -55,7 +59,7 @@ class KeptPlanSite:
         if isinstance(site.store_problem, StoreReplacedError):
             return True
         is_old = self._clock.monotonic() - self._opened_at > _MAX_AGE_S
-        return is_old and not isinstance(site.store_problem, Unavailable)
+        return is_old and not self.is_only_copy()
 
     async def _open(self, settings: Settings) -> PlanSite:
         async with AsyncExitStack() as stack:
@@ -72,6 +76,7 @@ def plan_site_of(console: Console, system: System) -> KeptPlanSite:
     def create() -> KeptPlanSite:
         kept = KeptPlanSite(system, console.clock)
         console.resources.push_async_callback(kept.close)
+        console.needs.append(kept.is_only_copy)
         return kept
 
     return console.kept(KeptPlanSite, system.name, create)

@@ -43,6 +43,7 @@ class RecordsSite:
         resources.push_async_callback(service.close)
         resources.push_async_callback(runner.stop)
         resources.callback(asyncio.create_task(runner.run_cleanup()).cancel)
+        self._console.needs.append(runner.has_jobs)
         return runner
 
     @asynccontextmanager
@@ -97,7 +98,10 @@ def add_api(console: Console, database: str) -> None:
 
 async def remove_abandoned_copies(console: Console) -> None:
     """A killed console leaves the PostgreSQL of its past copy running."""
-    await asyncio.to_thread(_remove_abandoned, [each.config for each in console.systems.all()])
+    configs = [each.config for each in console.systems.all()]
+    removal = asyncio.create_task(asyncio.to_thread(_remove_abandoned, configs))
+    console.needs.append(lambda: not removal.done())
+    await removal
 
 
 def _remove_abandoned(configs: list[Path]) -> None:

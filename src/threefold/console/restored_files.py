@@ -34,8 +34,12 @@ def remove_restored(job: Job) -> None:
         shutil.rmtree(job.folder / FOLDER)
 
 
+def restored_folders(console_folder: Path) -> list[Path]:
+    return list(console_folder.glob(f"jobs/*/*/{FOLDER}"))
+
+
 def remove_expired(console_folder: Path, now: datetime) -> None:
-    for folder in list(console_folder.glob(f"jobs/*/*/{FOLDER}")):
+    for folder in restored_folders(console_folder):
         job = load_job(folder.parent)
         if job and (end := job.end()) and (now - datetime.fromisoformat(end.at)).total_seconds() >= KEPT_S:
             remove_restored(job)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from threefold.console.app import create_app
 from threefold.console.records_site import remove_abandoned_copies
-from threefold.console.restored_files import keep_removing_expired
+from threefold.console.restored_files import keep_removing_expired, restored_folders
 from threefold.console.state import Console
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
@@ -33,10 +33,13 @@ async def serve(
     console.jobs.settle_all()
     console.also["the removal of past copies"] = partial(remove_abandoned_copies, console)
     console.also["the removal of restored files"] = partial(keep_removing_expired, console)
+    console.needs.append(lambda: bool(restored_folders(console.folder)))
     app = create_app(console, Exposure(public_url, only_public_host=True))
     async with console.resources:
         console.resources.push_async_callback(console.systems.close)
-        await server.serve_http(app, listener, on_ready, partial(_run_further_work, console), certificate)
+        await server.serve_http(
+            app, listener, on_ready, partial(_run_further_work, console), certificate, console.traffic
+        )
 
 
 async def _run_further_work(console: Console) -> None:

@@ -12,6 +12,7 @@ from threefold.console.jobs.launcher import Jobs
 from threefold.console.links import Links
 from threefold.console.systems import Systems
 from threefold.kernel.clock import Clock
+from threefold.ui.web.server import Traffic
 
 T = TypeVar("T")
 
@@ -22,6 +23,7 @@ class Console:
 
     ``several`` says that it serves all systems of the host. ``also`` holds further listeners and background work. Each
     runs while the console serves, and again after an error. ``resources`` is closed when the console stops.
+    Each of ``needs`` says whether a part has work or results that only this process holds.
     """
 
     folder: Path
@@ -32,7 +34,13 @@ class Console:
     clock: Clock
     also: dict[str, Callable[[], Coroutine[Any, Any, None]]] = field(default_factory=dict)
     resources: AsyncExitStack = field(default_factory=AsyncExitStack)
+    traffic: Traffic = field(default_factory=Traffic)
+    needs: list[Callable[[], bool]] = field(default_factory=list)
     _kept: dict[tuple[type, str], Any] = field(default_factory=dict)
+
+    def is_in_use(self) -> bool:
+        """Decide whether a visitor, a job or a result would be lost if the console went to sleep now."""
+        return not self.traffic.is_quiet or self.jobs.has_runners() or any(need() for need in self.needs)
 
     def kept(self, kind: type[T], system: str, create: Callable[[], T]) -> T:
         """The one object of that class for a system, such as a cache of a page. It is created at the first use."""

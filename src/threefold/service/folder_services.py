@@ -29,12 +29,6 @@ def stopped_services(folder: Path) -> list[str]:
     return [name for name, state in unit_states(names).items() if not state.runs]
 
 
-def has_guard_service(folder: Path) -> bool:
-    """Whether systemd runs the folder's guard, or is about to start it again."""
-    names = [unit.name for unit in units_of(folder) if unit.role is Role.GUARD]
-    return any(state.runs for state in unit_states(names).values())
-
-
 def user_for(home: Home) -> str:
     """Choose the user who can use the folder as it is, so that no owner has to change. Raises BadInput.
 

@@ -8,30 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
-from contextlib import suppress
-from typing import Final
 
-_MESSAGES_PER_TIMEOUT: Final = 3
+from threefold.service.notify_socket import NotifySocket
 
 
 def notify_ready() -> None:
     """Send READY, then WATCHDOG for as long as the running event loop works. Only the first call has an effect."""
+    supervisor = NotifySocket()
     # Child processes must not inherit the variables: their messages would count for this service.
-    address, timeout_us, pid = (os.environ.pop(name, "") for name in ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"))
-    if not address:
-        return
-    _send(address, b"READY=1")
-    if timeout_us.isdecimal() and int(timeout_us) > 0 and pid in {"", str(os.getpid())}:
-        _reset_watchdog(address, int(timeout_us) / 1e6 / _MESSAGES_PER_TIMEOUT)
+    for name in supervisor.variables:
+        os.environ.pop(name, None)
+    if supervisor.address:
+        supervisor.send(b"READY=1")
+        _reset_watchdog(supervisor)
 
 
-def _reset_watchdog(address: str, interval_s: float) -> None:
-    _send(address, b"WATCHDOG=1")
-    asyncio.get_running_loop().call_later(interval_s, _reset_watchdog, address, interval_s)
-
-
-def _send(address: str, message: bytes) -> None:
-    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-        sender.settimeout(0.2)  # commits wait for this event loop
-        sender.sendto(message, f"\0{address[1:]}" if address.startswith("@") else address)
+def _reset_watchdog(supervisor: NotifySocket) -> None:
+    if supervisor.interval_s:
+        supervisor.reset_watchdog()
+        asyncio.get_running_loop().call_later(supervisor.interval_s, _reset_watchdog, supervisor)

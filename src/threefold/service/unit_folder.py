@@ -12,6 +12,7 @@ from typing import Final
 from threefold.kernel.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Refused
 from threefold.service.roles import Role, is_bridge, parse_unit
+from threefold.service.systemctl import unit_states
 from threefold.service.units import HEADER, STORE_PORT, targets_dir_of, values_of, variables_of
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
@@ -126,3 +127,9 @@ def write_unit(path: Path, text: str) -> None:
         replace_file(path, text, mode=READABLE)
     except OSError as error:
         raise BadInput(f"cannot write {path}: {error.strerror}", hint="correct that, and run this again") from None
+
+
+def has_guard_service(folder: Path) -> bool:
+    """Whether systemd runs the folder's guard, or is about to start it again."""
+    names = [unit.name for unit in units_of(folder) if unit.role is Role.GUARD]
+    return any(state.runs for state in unit_states(names).values())

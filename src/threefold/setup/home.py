@@ -26,7 +26,6 @@ from __future__ import annotations
 
 import os
 import shlex
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -37,7 +36,7 @@ from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.store import Store
 from threefold.kernel.errors import BadInput
-from threefold.kernel.spare_files import SpareFiles
+from threefold.setup.home_folder import HomeFolder
 
 SUPERUSER = "postgres"
 REPLICATION_USER = "threefold"
@@ -45,10 +44,9 @@ CRM_USER = "crm"  # also the name of its database
 
 
 @dataclass(frozen=True, slots=True)
-class Home:
+class Home(HomeFolder):
     """An existing folder and its settings."""
 
-    folder: Path
     settings: Settings
 
     @classmethod
@@ -75,10 +73,6 @@ class Home:
                     "creates it again and fills it; for stores elsewhere use `threefold protect` instead of `up`",
                 )
         return home
-
-    @property
-    def config(self) -> Path:
-        return self.folder / "threefold.toml"
 
     @property
     def primary(self) -> Path:
@@ -112,9 +106,6 @@ class Home:
         """Whether `threefold up` serves the plan. A folder without [plan] has no port for it."""
         return "plan" in self.settings.model_fields_set
 
-    def storage(self, name: str) -> Path:
-        return self.folder / "storage" / name
-
     def disk(self, store: Store) -> Path:
         """The real folder of a local store, also before `link_stores` has run."""
         return (self.settings.path(store.folder) if store.folder else self.storage(store.name)).resolve()
@@ -147,18 +138,6 @@ class Home:
         file = self.settings.path(Path(self.settings.keys.master.partition(":")[2]))
         return shlex.join(["threefold", "keys", "export", "--config", str(self.config), "--to", str(file)])
 
-    def has_storage(self, name: str) -> bool:
-        """Decide whether the local store ``name`` has data.
-
-        An empty folder, such as the mount point of a lost disk, has none.
-        """
-        try:
-            return any(self.storage(name).iterdir())
-        except PermissionError:
-            return True  # survey.py reports the permissions
-        except OSError:
-            return False
-
     def secret(self, name: str) -> str:
         """The content of a file in secrets/."""
         return self.settings.secret(f"file:secrets/{name}")
@@ -187,16 +166,6 @@ class Home:
             dbname=CRM_USER,
         )
 
-    # --- processes ---
-
-    def log_file(self, name: str) -> Path:
-        """Creates the folder if it is missing."""
-        (self.folder / "log").mkdir(exist_ok=True)
-        return self.folder / "log" / f"{name}.log"
-
-    def pid_file(self, name: str) -> Path:
-        return self.folder / "run" / f"{name}.pid"
-
     def server_keys(self, store: Store) -> dict[str, str]:
         """Return the variables that give the server of a local store its key, and let it follow the key's files."""
         variables = {}
@@ -206,15 +175,3 @@ class Home:
                 file = self.settings.path(Path(given.removeprefix("file:")))
                 variables[f"THREEFOLD_STORAGE_{part}_FILE"] = str(file.absolute())
         return variables
-
-    def note_process(self, name: str, pid: int) -> None:
-        """Write the process id to run/, for users, scripts and `threefold down`. A failure stops no process."""
-        file = self.pid_file(name)
-        with suppress(OSError):
-            file.parent.mkdir(exist_ok=True)
-            SpareFiles(self.folder).replace(file, f"{pid}\n", durable=False)
-
-    def forget_process(self, name: str) -> None:
-        """Remove the file of `note_process`."""
-        with suppress(OSError):
-            SpareFiles(self.folder).remove(self.pid_file(name))

@@ -11,17 +11,15 @@ import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
 from typing import Any, Protocol
 
 from threefold.assembly.bootstrap.crm_plugin import INSTALL_HINT, runs_crm
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.words import first_line
 from threefold.supervisor.file_agents import agent_names, local_agents, local_paths, unasked_agents
-from threefold.supervisor.restarts import RestartCallbacks, report
-from threefold.supervisor.schedule import Job, Schedule
+from threefold.supervisor.restarts import RestartCallbacks, beside
+from threefold.supervisor.schedule import Schedule
 from threefold.supervisor.stack import Stack
 from threefold.supervisor.up_lock import AS_SERVICE
 from threefold.workflows.status.setup_list import SetupItem
@@ -59,10 +57,11 @@ async def bring_up(
     *,
     new_store: str | None,
     offer_services: Callable[[list[SetupItem]], Coroutine[Any, Any, None]] | None = None,
+    shrink: Callable[[Stack, Schedule], Coroutine[Any, Any, None]] | None = None,
 ) -> None:
     """Start all servers of a folder, and then run the regular jobs until this is cancelled.
 
-    ``new_store`` names a local store that has lost its disk.
+    ``new_store`` names a local store that has lost its disk. ``shrink`` continues in a smaller program.
     """
     primary.announce_stores(stack)
     await stack.start_stores(but=new_store)
@@ -78,31 +77,22 @@ async def bring_up(
     await primary.protect(stack)
     schedule = None
     if not (AS_SERVICE in os.environ and stack.home.owns_primary):  # the services have timers
-        schedule = Schedule(stack.home.folder / "schedule.json", settings.system.name, SystemClock(), reports)
+        schedule = Schedule(stack.home.schedule_file, settings.system.name, SystemClock(), reports)
     await primary.take_first_snapshot(stack, schedule)
     await primary.start_application(stack)
     background = []
     try:
         if schedule:
-            background.append(_beside(schedule.run(partial(_run_job, stack)), "the regular jobs", reports))
+            background.append(beside(schedule.run(stack.run_job), "the regular jobs", reports))
         missing = await primary.finish(stack, schedule.due if schedule else {})
         if offer_services:
-            background.append(_beside(offer_services(missing), "the installation of the services", reports))
+            background.append(beside(offer_services(missing), "the installation of the services", reports))
+            if shrink and schedule:
+                await asyncio.wait(background[-1:])  # a question or an installation needs this program
+                background.append(beside(shrink(stack, schedule), "the release of unused memory", reports))
         await primary.watch(stack)
     finally:
         await cancel_and_wait(*background)
-
-
-def _beside(work: Coroutine[Any, Any, None], name: str, reports: RestartCallbacks) -> asyncio.Task[None]:
-    """Run ``work`` as a task whose failure is a warning, because commits may be waiting for the servers."""
-
-    def warn_of_failure(task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and isinstance(error := task.exception(), Exception):
-            report(reports.warn, f"an unexpected error has ended {name}: {first_line(error)}")
-
-    task = asyncio.create_task(work)
-    task.add_done_callback(warn_of_failure)
-    return task
 
 
 async def snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], int | None]:
@@ -114,11 +104,6 @@ async def snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], in
     # A beacon can be outdated, and the log can lack its first entry on a new timeline.
     timelines = [each["timeline"] for each in (status["leader"], status["log"]) if each]
     return status["snapshots"], max(timelines, default=None)
-
-
-async def _run_job(stack: Stack, job: Job) -> str:
-    result = await stack.run(job.verb, *job.options)
-    return "not due" if result.get("due") is False else "done"
 
 
 async def _begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> None:

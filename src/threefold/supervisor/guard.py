@@ -5,66 +5,77 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 import psutil
 
-from threefold.assembly.bootstrap.guard import guard_files
+from threefold.engine.guard.background import guard_is_frozen, start_guard
+from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.guard.process_lock import running_pid, runs_this_version, stop_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.restart_policy import restart_delay_s
-from threefold.setup.from_stores.successor import is_new
-from threefold.setup.home import Home
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 from threefold.supervisor.up_lock import OWN_GUARD
-from threefold.workflows.guard_process import guard_is_current, guard_is_frozen, guard_pid, start_guard, stop_guard
 
 _POLL_S: Final = 1.0
 _FROZEN_S: Final = 3.0
 _START_TIMEOUT_S: Final = 10.0
 
 
-class GuardKeeper:
-    """Runs the guard of one folder, unless ``has_service`` says that systemd does."""
+@dataclass(frozen=True, slots=True)
+class GuardDuty:
+    """What `up` has to know to run the guard of a folder whose settings limit the wait.
 
-    def __init__(self, home: Home, reports: RestartCallbacks, clock: Clock, has_service: Callable[[], bool]) -> None:
-        self._home = home
+    A folder of `init --from-stores` has the file ``new_mark``, and no guard, until `up` has accepted its primary. That
+    may belong to a living site.
+    """
+
+    files: GuardFolder
+    config: Path
+    new_mark: Path
+    has_service: Callable[[], bool]
+
+
+class GuardKeeper:
+    """Runs the guard of one folder, unless systemd does."""
+
+    def __init__(self, duty: GuardDuty, reports: RestartCallbacks, clock: Clock) -> None:
+        self._duty = duty
+        self._files = duty.files
         self._reports = reports
         self._clock = clock
-        self._has_service = has_service
         self._replaced: int | None = None  # the guard that the last start replaces
 
     def is_responsible(self) -> bool:
-        """Return whether `up` has to run the guard: the settings limit the wait, and no service runs it.
-
-        A folder of `init --from-stores` has none until `up` has accepted its primary, which may belong to a living
-        site.
-        """
-        is_wanted = self._home.settings.system.max_wait is not None and os.environ.get(OWN_GUARD) != "0"
-        return is_wanted and not is_new(self._home.settings) and not self._has_service()
+        """Return whether `up` has to run the guard, because no service or container does."""
+        is_wanted = os.environ.get(OWN_GUARD) != "0" and not self._duty.new_mark.exists()
+        return is_wanted and not self._duty.has_service()
 
     def start(self) -> None:
         """Start the guard unless one of this version runs. It replaces one of another version.
 
         A failure is only reported: the protection does not need the guard.
         """
-        home, reports = self._home, self._reports
+        reports = self._reports
         try:
-            if self.is_responsible() and not guard_is_current(home.settings):
-                self._replaced = guard_pid(home.settings)
-                report(reports.note, f"starting the guard, as process {start_guard(home.settings, home.config)}")
+            if self.is_responsible() and not runs_this_version(self._files):
+                self._replaced = running_pid(self._files)
+                report(reports.note, f"starting the guard, as process {start_guard(self._files, self._duty.config)}")
         except (ThreefoldError, OSError) as error:
             report(reports.warn, f"the guard did not start, so commits can wait without a limit: {with_hint(error)}")
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
         if self.is_responsible():
-            stop_guard(self._home.settings)
+            await stop_running(self._files, self._clock)
 
     async def keep_running(self) -> None:
         """Start the guard again when it has ended or is frozen. Returns when a service has become responsible."""
-        settings, attempt = self._home.settings, 1
-        if is_new(settings):
-            while is_new(settings):
+        attempt = 1
+        if self._duty.new_mark.exists():
+            while self._duty.new_mark.exists():
                 await self._clock.sleep(_POLL_S)
             self.start()
         while self.is_responsible():
@@ -72,7 +83,7 @@ class GuardKeeper:
             attempt = 1 if has_run else attempt + 1
             await self._until_ended()
             if self.is_responsible():
-                report(self._reports.warn, f"the guard does not run; its log is {guard_files(settings).log}")
+                report(self._reports.warn, f"the guard does not run; its log is {self._files.log}")
                 self.start()
 
     async def _until_started(self, within_s: float) -> bool:
@@ -80,16 +91,16 @@ class GuardKeeper:
         deadline = self._clock.monotonic() + within_s
         while self._clock.monotonic() < deadline:
             await self._clock.sleep(_POLL_S)
-            if guard_pid(self._home.settings) not in {None, self._replaced}:
+            if running_pid(self._files) not in {None, self._replaced}:
                 return True
         return False
 
     async def _until_ended(self) -> None:
         """Wait until no guard runs, and kill a frozen one."""
-        settings, clock = self._home.settings, self._clock
+        clock = self._clock
         seen_alive = clock.monotonic()
-        while (pid := guard_pid(settings)) is not None:
-            if not (_is_suspended(pid) or guard_is_frozen(settings)):
+        while (pid := running_pid(self._files)) is not None:
+            if not (_is_suspended(pid) or guard_is_frozen(self._files)):
                 seen_alive = clock.monotonic()
             elif clock.monotonic() - seen_alive >= _FROZEN_S:
                 report(self._reports.warn, f"the guard (process {pid}) is frozen: killing it")

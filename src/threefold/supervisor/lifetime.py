@@ -10,22 +10,23 @@ from typing import Any, Final
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.process_image import unblock_stop_signals
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.setup.home import Home
+from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor import hand_over
 from threefold.supervisor.guard import GuardKeeper
 from threefold.supervisor.processes import Child
 from threefold.supervisor.restarts import RestartCallbacks
-from threefold.supervisor.stack import Stack
+from threefold.supervisor.servers import Servers
 
 STOPPED_HINT: Final = "all other servers were stopped; start them again with `threefold up`"
 _POLL_S: Final = 0.5
 
 
 async def run_until_stopped(
-    home: Home,
-    stack: Stack,
-    work: Callable[[Stack], Coroutine[Any, Any, None]],
+    home: HomeFolder,
+    stack: Servers,
+    work: Callable[[], Coroutine[Any, Any, None]],
     reports: RestartCallbacks,
     guard: GuardKeeper | None,
 ) -> None:
@@ -35,12 +36,12 @@ async def run_until_stopped(
     """
     stop = asyncio.Event()
     _handle_signals(stop)
+    unblock_stop_signals()
     beside = [asyncio.create_task(_give_up_servers(home, stack))]
     if guard:
-        guard.start()  # first: commits may be waiting already, and the stores may be away
         beside.append(asyncio.create_task(guard.keep_running()))
     stop_requested = asyncio.create_task(stop.wait())
-    servers = asyncio.create_task(work(stack))
+    servers = asyncio.create_task(work())
     try:
         await asyncio.wait({stop_requested, servers}, return_when=asyncio.FIRST_COMPLETED)
         if servers.done():
@@ -55,13 +56,11 @@ async def run_until_stopped(
                 reports.note(f"stopping: {', '.join(stack.started)}")
         finally:  # the note raises an error if the terminal is closed
             await stack.stop()
-            if guard and home.owns_primary:  # its PostgreSQL has stopped too
-                guard.stop()
     if stack.failure:
         raise Unavailable(stack.failure, hint=STOPPED_HINT)
 
 
-async def _give_up_servers(home: Home, stack: Stack) -> None:
+async def _give_up_servers(home: HomeFolder, stack: Servers) -> None:
     """Stop each server that the installation asks for, and restart one that it gives back, until cancelled."""
     clock = SystemClock()
     given_up: dict[str, Child] = {}

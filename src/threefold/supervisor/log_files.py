@@ -10,13 +10,32 @@ import asyncio
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.supervisor.shutdown import switched_agents
 
 MAX_LOG_BYTES: Final = 10 * 2**20
 _CHECK_INTERVAL_S: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class LogPlaces:
+    """Where the logs of a folder are. ``data_dirs`` are those of its sites, and ``standby`` that of a warm standby."""
+
+    folder: Path
+    guard_log: Path
+    data_dirs: list[Path]
+    standby: Path | None
+
+    def files(self) -> list[Path]:
+        """List the logs in log/, the guard's, and those of the recovery site: its PostgreSQL and its agents."""
+        found = [*(self.folder / "log").glob("*.log"), self.guard_log]
+        if standby := self.standby:
+            found += [standby.with_name(standby.name + suffix) for suffix in (".log", ".agent.log")]
+        return [*found, *(lock.with_suffix(".log") for lock in switched_agents(*self.data_dirs))]
 
 
 async def limit_logs(files: Callable[[], Iterable[Path]], clock: Clock) -> None:

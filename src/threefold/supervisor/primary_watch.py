@@ -19,7 +19,8 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.supervisor.lost_primary import FolderContents, check_primary_folder
 from threefold.supervisor.primary import Place, places_of
 from threefold.supervisor.restarts import RestartCallbacks, report
-from threefold.supervisor.stack import CRM, PROTECT, Stack
+from threefold.supervisor.servers import CRM, PROTECT
+from threefold.supervisor.stack import Stack
 
 _POLL_S: Final = 0.5
 

@@ -14,6 +14,7 @@ import signal
 import socket
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
@@ -22,26 +23,81 @@ import psutil
 from threefold.assembly import telemetry
 from threefold.kernel.child_process import python_command, start_child_async
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.threads import in_own_thread
 
 OnLine = Callable[[str, str], None]  # (name of the process, line of its output)
 _BUFFER_BYTES = 1 << 20
+_PIPE_BYTES = 1 << 16
 _LAST_OUTPUT_S = 2.0
+_UNKNOWN_EXIT_CODE = 255
+
+
+@dataclass(frozen=True, slots=True)
+class ChildState:
+    """A running child, with the descriptors of its output."""
+
+    name: str
+    pid: int
+    pipes: list[int]
+    last_lines: list[str]
+
+
+class InheritedProcess:
+    """Collects the exit code of a child that asyncio has not started, and offers it as asyncio does."""
+
+    stdout = stderr = None
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self._exit = asyncio.wrap_future(in_own_thread(self._collect))
+
+    @property
+    def returncode(self) -> int | None:
+        return self._exit.result() if self._exit.done() else None
+
+    async def wait(self) -> int:
+        return await asyncio.shield(self._exit)
+
+    def _collect(self) -> int:
+        try:
+            return os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
+        except ChildProcessError:  # the previous program has collected it in its last moment
+            return _UNKNOWN_EXIT_CODE
 
 
 class Child:
     """A child process."""
 
     def __init__(
-        self, name: str, process: asyncio.subprocess.Process, on_line: OnLine, log_file: Path | None = None
+        self,
+        name: str,
+        process: asyncio.subprocess.Process | InheritedProcess,
+        on_line: OnLine,
+        log_file: Path | None = None,
+        pipes: Sequence[int] = (),
     ) -> None:
+        """Begin to read the output: from the process's own streams, and from the descriptors ``pipes``."""
         self.name = name
         self._last_lines: deque[str] = deque(maxlen=2)
         self._process = process
         self._on_line = on_line
         self._log_file = log_file
-        self._listening = [
-            asyncio.create_task(self._listen(stream)) for stream in (process.stdout, process.stderr) if stream
-        ]
+        self._pipes = [os.fdopen(each, "rb", buffering=0) for each in pipes]
+        streams = [stream for stream in (process.stdout, process.stderr) if stream]
+        readers = [*map(self._listen, streams), *map(self._listen_to_pipe, self._pipes)]
+        self._listening = [asyncio.create_task(each) for each in readers]
+
+    @classmethod
+    def inherited(cls, state: ChildState, on_line: OnLine) -> Child:
+        """Continue to watch a child that the previous program of this process has started."""
+        child = cls(state.name, InheritedProcess(state.pid), on_line, pipes=state.pipes)
+        child._last_lines.extend(state.last_lines)
+        return child
+
+    def state(self) -> ChildState:
+        """Describe the child for `inherited`."""
+        pipes = [each.fileno() for each in self._pipes if not each.closed]
+        return ChildState(self.name, self.pid, pipes, list(self._last_lines))
 
     @property
     def pid(self) -> int:
@@ -118,6 +174,25 @@ class Child:
             if not self.running:
                 return
 
+    async def _listen_to_pipe(self, pipe: IO[bytes]) -> None:
+        """Pass on the lines from a pipe, and close it at its end."""
+        stream = asyncio.StreamReader(_BUFFER_BYTES)
+        loop = asyncio.get_running_loop()
+
+        def read() -> None:
+            if data := pipe.read(_PIPE_BYTES):
+                stream.feed_data(data)
+            elif data is not None:
+                stream.feed_eof()
+
+        with pipe:
+            os.set_blocking(pipe.fileno(), False)
+            loop.add_reader(pipe.fileno(), read)
+            try:
+                await self._listen(stream)
+            finally:
+                loop.remove_reader(pipe.fileno())
+
     async def _listen(self, stream: asyncio.StreamReader) -> None:
         while line := await _read_line(stream):
             self._last_lines.append(line.decode(errors="replace").rstrip())
@@ -146,23 +221,33 @@ async def start(
     log_file: Path | None = None,
 ) -> Child:
     """Start ``python -m`` with ``arguments``, using the same Python as this process."""
-    with contextlib.ExitStack() as files:
-        output = files.enter_context(log_file.open("ab")) if log_file else asyncio.subprocess.PIPE
-        process = await _start(arguments, environment or {}, output)
-    return Child(name, process, on_line, log_file)
+    if log_file:
+        with log_file.open("ab") as log:
+            process = await _start(arguments, environment or {}, log.fileno(), log.fileno())
+        return Child(name, process, on_line, log_file)
+    # The pipes are not those of the event loop, which does not name their descriptors for `Child.state`.
+    with contextlib.ExitStack() as always, contextlib.ExitStack() as after_failure:
+        pipes: dict[int, int] = {}
+        for _ in ("stdout", "stderr"):
+            reading, writing = os.pipe()
+            after_failure.callback(os.close, reading)
+            always.callback(os.close, writing)
+            pipes[reading] = writing
+        process = await _start(arguments, environment or {}, *pipes.values())
+        after_failure.pop_all()
+    return Child(name, process, on_line, pipes=list(pipes))
 
 
 async def _start(
-    arguments: Sequence[str], environment: Mapping[str, str], output: int | IO[bytes]
+    arguments: Sequence[str], environment: Mapping[str, str], stdout: int, stderr: int
 ) -> asyncio.subprocess.Process:
     return await start_child_async(
         python_command(*arguments),
         stdin=asyncio.subprocess.DEVNULL,
-        stdout=output,
-        stderr=output,
+        stdout=stdout,
+        stderr=stderr,
         env={**os.environ, **environment},
         start_new_session=True,
-        limit=_BUFFER_BYTES,
     )
 
 

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.restart_policy import MAX_DELAY_S, STABLE_S, restart_delay_s
+from threefold.kernel.words import first_line
 from threefold.supervisor.processes import Child
 
 
@@ -96,3 +98,15 @@ def with_hint(error: ThreefoldError | OSError) -> str:
     if isinstance(error, ThreefoldError):
         return error.message + (f" (hint: {error.hint})" if error.hint else "")
     return str(error)
+
+
+def beside(work: Coroutine[Any, Any, None], name: str, reports: RestartCallbacks) -> asyncio.Task[None]:
+    """Run ``work`` as a task whose failure is a warning, because commits may be waiting for the servers."""
+
+    def warn_of_failure(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and isinstance(error := task.exception(), Exception):
+            report(reports.warn, f"an unexpected error has ended {name}: {first_line(error)}")
+
+    task = asyncio.create_task(work)
+    task.add_done_callback(warn_of_failure)
+    return task

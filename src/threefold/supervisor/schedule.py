@@ -64,13 +64,16 @@ JOBS: Final = {
 class Schedule:
     """Runs the regular jobs of a system, and saves in ``file`` when each runs next (``due``)."""
 
-    def __init__(self, file: Path, system: str, clock: Clock, reports: RestartCallbacks) -> None:
+    def __init__(
+        self, file: Path, system: str, clock: Clock, reports: RestartCallbacks, due: dict[str, datetime] | None = None
+    ) -> None:
+        """Continue with the times in ``file``, or with ``due``: on a full disk, the file is outdated."""
         self._file = file
         self._system = system
         self._clock = clock
         self._reports = reports
         self.due = {name: job.next_after(clock.now(), system) for name, job in JOBS.items()}
-        saved = _read(file)
+        saved = due or _read(file)
         for name in JOBS.keys() & saved.keys():
             self.due[name] = min(saved[name], self.due[name])  # a later time comes from a clock that was wrong
         self._save()

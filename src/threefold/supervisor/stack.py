@@ -8,9 +8,7 @@ are in ``run/``.
 from __future__ import annotations
 
 import asyncio
-import shlex
-import signal
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -26,74 +24,48 @@ from threefold.engine.recover.files.file_sets import only_files_remain
 from threefold.engine.recover.folder.destination import refuse_running
 from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.file_lock import is_locked
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.threads import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.setup.home import Home
 from threefold.storage.server.serve import create_bucket
 from threefold.supervisor import lost_primary
-from threefold.supervisor.command_output import CommandOutput
 from threefold.supervisor.file_agents import local_agents
 from threefold.supervisor.leftovers import refuse_if_running
-from threefold.supervisor.log_files import limit_logs
+from threefold.supervisor.log_files import LogPlaces
 from threefold.supervisor.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
 from threefold.supervisor.primary import LocalPrimary, Place, places_of
 from threefold.supervisor.processes import (
-    Child,
     OnLine,
     accepts_connections,
     refuse_if_in_use,
-    start,
     wait_until_ready,
 )
 from threefold.supervisor.records_commands import api_database, watches
-from threefold.supervisor.restarts import RestartCallbacks, keep_running, report
+from threefold.supervisor.restarts import RestartCallbacks, report
+from threefold.supervisor.servers import ALERTS, CONSOLE, CRM, FILES, PLAN, PROTECT, LocalStore, Servers
 from threefold.supervisor.shutdown import switched_agents
-from threefold.supervisor.watchdog import SLOW_TIMEOUT_S, Watchdog, timeout_of
 from threefold.workflows.offsite_plan import link_of
 
-PROTECT = "protect"
 STANDBY = "standby"
-CRM = "crm"
-CONSOLE = "console"
-ALERTS = "alerts"
-PLAN = "plan"
-FILES = "files"
 _STATUS_ATTEMPTS = 3
-SOURCE = "source"
 PRIMARY = "primary"
 _CRM_TIMEOUT_S = 90  # the first start creates its tables
 _PATH_POLL_S = 2.0
 
 
-class Stack:
-    """The processes of one folder."""
+class Stack(Servers):
+    """The processes of one folder, as its settings describe them."""
+
+    home: Home
 
     def __init__(
         self, home: Home, clock: Clock, on_line: OnLine, *, pretty_logs: bool = False, logs_to_files: bool = False
     ) -> None:
-        """Prepare to run the processes of ``home``. With ``logs_to_files``, their output goes to ``log/``.
-
-        They can then outlive this process.
-        """
-        self._environment = {"THREEFOLD_LOG": "pretty" if pretty_logs else "json"}
-        self.home = home
+        super().__init__(home, clock, on_line, pretty_logs=pretty_logs, logs_to_files=logs_to_files)
         self.primary = LocalPrimary(home, clock)
-        self.children: dict[str, Child] = {}
-        self._clock = clock
-        self._on_line = on_line
-        self._noted: set[str] = set()  # the processes whose id is in run/
-        self._logs_to_files = logs_to_files
-        self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
-        self._keepers: dict[str, Callable[[Child], Coroutine[Any, Any, None]]] = {}  # what those tasks run
-        self._awaited_paths: list[asyncio.Task[None]] = []
-        self._watchdog = Watchdog(clock)
-        self._supervision: list[asyncio.Task[None]] = []
-        self._stopping = False
-        self.failure = ""  # why PostgreSQL does not run; see primary_watch.py
 
     async def start_stores(self, *, but: str | None = None) -> None:
         """Start the storage servers that have their folders.
@@ -120,48 +92,21 @@ class Stack:
 
     def restart_stores(self, reports: RestartCallbacks) -> None:
         """Restart each storage server that runs now whenever it ends, until `stop`. Also begins to `supervise`."""
-        self.supervise(reports)
+        self.supervise(reports, lambda: self.log_places().files())
         for store in self.home.settings.store:
             if store.name in self.children and store.name not in self._restarts:
-                child, again = self.children[store.name], partial(self._start_store_again, store)
-                self._keep_running(store.name, child, again, reports)
+                self._keep_store(self._local(store), reports)
 
-    def supervise(self, reports: RestartCallbacks) -> None:
-        """Kill every child that freezes, so that it is restarted, and limit the log files, until `stop`."""
-        if not self._supervision:
-            work = self._watchdog.run(partial(report, reports.warn)), limit_logs(self._log_files, self._clock)
-            self._supervision = [asyncio.create_task(each) for each in work]
-
-    def _log_files(self) -> list[Path]:
-        """Those in log/, the guard's, and those of the recovery site: its PostgreSQL and its agents."""
-        found = [*(self.home.folder / "log").glob("*.log"), guard_files(self.home.settings).log]
-        if standby := self._standby_folder:
-            found += [standby.with_name(standby.name + suffix) for suffix in (".log", ".agent.log")]
-        locks = switched_agents(*(place.folder for place in places_of(self.home)))
-        return [*found, *(lock.with_suffix(".log") for lock in locks)]
-
-    async def _start_store_again(self, store: Store) -> Child:
-        """Restart the storage server of a local store.
-
-        Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss.
-        """
-        folder = self.home.storage(store.name)
-        if not self.home.has_storage(store.name):
-            up = f"threefold up {shlex.quote(str(self.home.folder))} --new-store {store.name}"
-            raise BadInput(f"{folder} is missing or empty", hint=f"stop `threefold up`, then: {up}")
-        try:
-            await self.start_store(store)
-        except Unavailable:
-            if not self.children[store.name].running:
-                raise  # if it still runs it is only slow, and continues to start
-        return self.children[store.name]
+    def log_places(self) -> LogPlaces:
+        """Say where the logs are whose size `up` limits."""
+        data_dirs = [place.folder for place in places_of(self.home)]
+        return LogPlaces(self.home.folder, guard_files(self.home.settings).log, data_dirs, self._standby_folder)
 
     async def start_store(self, store: Store) -> None:
-        address = self.home.address(store)
-        refuse_if_in_use(address, store.name)
-        arguments = ["storage", "serve", "--data", str(self.home.storage(store.name)), "--listen", address]
-        child = await self._start(store.name, arguments, self.home.server_keys(store))
-        await wait_until_ready(accepts_connections(address), child, f"it served {address}")
+        await self._start_store(self._local(store))
+
+    def _local(self, store: Store) -> LocalStore:
+        return LocalStore(store.name, self.home.address(store), self.home.server_keys(store))
 
     async def recover_primary(self, requested: bool, note: Callable[[str], None]) -> None:
         """Recover the primary if its folder is missing or incomplete, and if ``requested`` allows it.
@@ -261,8 +206,13 @@ class Stack:
             return None
         return self.home.settings.path(recovery.data_dir)
 
+    async def _stop_primary(self) -> None:
+        await self.primary.stop()
+
     async def _stop_standby(self) -> None:
         """Stop the agent, its files agents and its PostgreSQL, which would otherwise keep running."""
+        if STANDBY not in self.children and not self.primary.failed_over:
+            return
         await self.stop_process(STANDBY)
         folder = self._standby_folder
         for lock in switched_agents(*(place.folder for place in places_of(self.home))):
@@ -330,34 +280,6 @@ class Stack:
 
         self._awaited_paths.append(asyncio.create_task(wait_and_start()))
 
-    async def keep(self, name: str, arguments: Sequence[str], reports: RestartCallbacks) -> None:
-        """Start a command with the folder's settings, and restart it whenever it ends, until `stop`.
-
-        A process of that name that runs already is used.
-        """
-        again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
-        child = self.children.get(name) or await again()
-        self._keep_running(name, child, again, reports)
-
-    def _keep_running(
-        self, name: str, child: Child, again: Callable[[], Awaitable[Child]], reports: RestartCallbacks
-    ) -> None:
-        """Restart the child whenever it ends. During `stop`, announce no restart: systemd ends all children at once."""
-
-        def warn(text: str) -> None:
-            if not self._stopping:
-                reports.warn(text)
-
-        self._keepers[name] = partial(
-            keep_running, start=again, reports=RestartCallbacks(warn, reports.note), clock=self._clock
-        )
-        self.resume(child)
-
-    def resume(self, child: Child) -> None:
-        """Begin the restarts of a server, or continue them after `stop_process`."""
-        self.children[child.name] = child
-        self._restarts[child.name] = asyncio.create_task(self._keepers[child.name](child))
-
     async def start_plan(self) -> None:
         """Start `threefold plan serve` without a console, and return when it listens."""
         address = self.home.settings.plan.listen
@@ -369,42 +291,6 @@ class Stack:
         """The secret link to the plan's pages. Raises Unavailable."""
         async with open_parts(self.home.settings) as parts:
             return await link_of(parts)
-
-    async def stop_process(self, name: str) -> None:
-        """Stop a process and its restarts, if it was started."""
-        if task := self._restarts.get(name):
-            task.cancel()
-            await asyncio.wait({task})
-        if name in self.children:
-            await self.children[name].stop()
-
-    async def run(
-        self,
-        verb: str,
-        *arguments: str,
-        environment: Mapping[str, str] | None = None,
-        note: Callable[[str], None] = lambda _: None,
-        despite_error: bool = False,
-    ) -> dict[str, Any]:
-        """Run a `threefold` command on this folder as a child process, and return its result. Raises its error.
-
-        ``note`` is called with each step and note. The process id is in ``run/`` while the command runs, so that no
-        second one starts if it outlives this process. ``despite_error``: also return a result that an error follows.
-        """
-        output = CommandOutput(verb, note)
-        command = [*verb.split(), *arguments, "--json", "--config", str(self.home.config)]
-        child = await start(verb, ["threefold", *command], output.add, environment=environment)
-        self._watchdog.watch(child, SLOW_TIMEOUT_S)
-        name = verb.replace(" ", "-")
-        try:
-            self._note(name, child.pid)
-            await child.ended()
-        except asyncio.CancelledError:
-            await child.stop(number=signal.SIGINT)  # like Ctrl-C, so that the command cleans up
-            raise
-        finally:
-            self.home.forget_process(name)
-        return output.result(child.last_line, despite_error=despite_error)
 
     async def _status(self) -> dict[str, Any]:
         """Run `threefold status`, and again if it got no answer: stores that have just started can miss its timeout."""
@@ -437,47 +323,6 @@ class Stack:
     def started(self) -> list[str]:
         """The names of the servers that `stop` would stop."""
         return [*(["PostgreSQL"] if self.primary.pid is not None else []), *self.children]
-
-    async def stop(self) -> None:
-        """Stop the console, `records watch`, the CRM, PostgreSQL, the DRaaS server and agents, and the stores.
-
-        PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
-        here are stopped; those of another `threefold up` on the same folder keep running.
-        """
-        self._stopping = True
-        await cancel_and_wait(*self._awaited_paths)
-        # The console stops first, so that the plan does not record the shutdown as a failure of the site.
-        await asyncio.gather(*map(self.stop_process, (CONSOLE, ALERTS, PLAN, SOURCE)))
-        await self.stop_process(CRM)
-        await self.primary.stop()
-        agents = [name for name in self.children if name.partition("_")[0] == FILES]
-        await asyncio.gather(*map(self.stop_process, (PROTECT, *agents)))
-        if STANDBY in self.children or self.primary.failed_over:
-            await self._stop_standby()
-        await cancel_and_wait(*self._restarts.values())  # only now: PostgreSQL's last changes needed two stores
-        await asyncio.gather(*(child.stop() for child in self.children.values()))
-        await cancel_and_wait(*self._supervision)
-        self._watchdog.close()
-        for name in self._noted:
-            self.home.forget_process(name)
-
-    async def _start(self, name: str, arguments: list[str], environment: Mapping[str, str] | None = None) -> Child:
-        timeout_s = timeout_of(arguments)
-        child = await start(
-            name,
-            ["threefold", *arguments],
-            self._on_line,
-            environment={**self._environment, **self._watchdog.environment(timeout_s), **(environment or {})},
-            log_file=self.home.log_file(name) if self._logs_to_files else None,
-        )
-        self.children[name] = child
-        self._watchdog.watch(child, timeout_s)
-        self._note(name, child.pid)
-        return child
-
-    def _note(self, name: str, pid: int) -> None:
-        self._noted.add(name)
-        self.home.note_process(name, pid)
 
     def restore_pid_files(self) -> None:
         """Write the files in run/ that were deleted: if this process is killed, its watcher needs them."""

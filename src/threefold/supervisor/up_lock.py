@@ -9,12 +9,13 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import IO, Final, cast
 
 from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.errors import BadInput, Refused
@@ -24,7 +25,8 @@ from threefold.kernel.spare_files import overwrite
 LOCK: Final = "up.lock"
 AS_SERVICE: Final = "THREEFOLD_UP_IS_SERVICE"  # set in the unit that runs `up`
 OWN_GUARD: Final = "THREEFOLD_UP_GUARD"  # "0": a service or a container runs the guard, so `up` starts none
-STOPPED: Final = b"stopped"  # sent to the watcher when all servers have ended
+# A shell waits for the end of its input with a fraction of Python's memory.
+_AFTER_END_OF_INPUT: Final = ("/bin/sh", "-c", 'read -r line; exec "$@"', "sh")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +38,27 @@ class LockHolder:
     hands_over: bool = False  # it follows each request of hand_over.py, unlike an `up` of an earlier release
 
 
+@dataclass(frozen=True, slots=True)
+class HeldLock:
+    """The descriptors of the lock and of the watcher's input, and the watcher's process id."""
+
+    lock: int
+    watcher_input: int
+    watcher: int
+
+    def dismiss_watcher(self) -> None:
+        """End the watcher, when all servers have ended."""
+        with suppress(ProcessLookupError, ChildProcessError):
+            os.kill(self.watcher, signal.SIGKILL)
+            os.waitpid(self.watcher, 0)
+
+    def note_clean_end(self) -> None:
+        """Remove the holder from the lock file, which keeps its block for a start on a full disk."""
+        _write(self.lock, b"\n")
+
+
 @contextmanager
-def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[None]:
+def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[HeldLock]:
     """Hold the lock. Raises Refused if another `up` runs, BadInput if the folder is not writable."""
     try:
         lock = os.open(folder / LOCK, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o644)
@@ -55,9 +76,9 @@ def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[None]:
             )
         holder = {"pid": os.getpid(), "standby": str(standby) if standby else None, "hands_over": True}
         _write(lock, json.dumps(holder).encode())
-        with _watched(folder, lock):
-            yield
-        _write(lock, b"\n")  # keeps the block for a start on a full disk
+        with _watched(folder, lock) as held:
+            yield held
+        held.note_clean_end()
     finally:
         os.close(lock)
 
@@ -69,9 +90,9 @@ def _write(lock: int, content: bytes) -> None:
 
 
 @contextmanager
-def _watched(folder: Path, lock: int) -> Iterator[None]:
+def _watched(folder: Path, lock: int) -> Iterator[HeldLock]:
     watcher = start_child(
-        python_command("threefold.supervisor.watcher", str(folder)),
+        (*_AFTER_END_OF_INPUT, *python_command("threefold.supervisor.watcher", str(folder))),
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
@@ -79,11 +100,12 @@ def _watched(folder: Path, lock: int) -> Iterator[None]:
         pass_fds=(lock,),
         cwd="/",
     )
-    try:
-        yield
-    finally:
-        with suppress(subprocess.TimeoutExpired):
-            watcher.communicate(STOPPED, timeout=10)
+    with watcher:
+        held = HeldLock(lock, cast("IO[bytes]", watcher.stdin).fileno(), watcher.pid)
+        try:
+            yield held
+        finally:
+            held.dismiss_watcher()
 
 
 def read_holder(folder: Path) -> LockHolder:

@@ -43,6 +43,14 @@ class _Watched:
     silent_s: float = 0.0
 
 
+@dataclass(frozen=True, slots=True)
+class WatchdogState:
+    """The descriptor of a watchdog's socket, and the ids of the processes that have sent a message to it."""
+
+    receiver: int
+    reporting: list[int]
+
+
 class Watchdog:
     """Receives the messages of all children on one socket. It kills them only while `run` runs."""
 
@@ -53,17 +61,24 @@ class Watchdog:
 
     def environment(self, timeout_s: float) -> dict[str, str]:
         """The variables with which a server sends its messages here, as in sd_notify(3)."""
-        if self._socket is None:
-            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-            self._socket.bind("")  # Linux chooses an abstract address, so no file has to be removed
-            asyncio.get_running_loop().add_reader(self._socket, self._receive, self._socket)
-        address = f"@{self._socket.getsockname()[1:].decode()}"
+        address = f"@{self._receiver().getsockname()[1:].decode()}"
         return {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": str(round(timeout_s * 1e6)), "WATCHDOG_PID": ""}
 
     def watch(self, child: Child, timeout_s: float) -> None:
         self._watched = {pid: each for pid, each in self._watched.items() if each.child.running}
         self._watched[child.pid] = _Watched(child, timeout_s)
+
+    def state(self) -> WatchdogState:
+        """Describe the watchdog for `inherit`."""
+        reporting = [pid for pid, each in self._watched.items() if each.has_reported]
+        return WatchdogState(self._receiver().fileno(), reporting)
+
+    def inherit(self, state: WatchdogState) -> None:
+        """Continue with the socket of this process's previous program. Call `watch` for its children first."""
+        self._socket = socket.socket(fileno=state.receiver)
+        asyncio.get_running_loop().add_reader(self._socket, self._receive, self._socket)
+        for pid, each in self._watched.items():
+            each.has_reported = pid in state.reporting
 
     async def run(self, warn: Callable[[str], None]) -> None:
         """Kill each frozen child, until cancelled."""
@@ -83,6 +98,15 @@ class Watchdog:
             asyncio.get_running_loop().remove_reader(self._socket)
             self._socket.close()
             self._socket = None
+
+    def _receiver(self) -> socket.socket:
+        """Return the socket, which is opened at its first use."""
+        if self._socket is None:
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+            self._socket.bind("")  # Linux chooses an abstract address, so no file has to be removed
+            asyncio.get_running_loop().add_reader(self._socket, self._receive, self._socket)
+        return self._socket
 
     def _receive(self, receiver: socket.socket) -> None:
         """Take one message. The kernel names its sender, so a process that a child has started cannot answer for it."""

@@ -1,98 +1,18 @@
-"""Starts, finds and stops a guard that runs in the background."""
+"""Finds and stops the guard of a system."""
 
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from pathlib import Path
-from typing import BinaryIO, Final
 
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.guard import process_lock
-from threefold.engine.guard.folder import hand_over
-from threefold.engine.guard.plan import DETACHED
-from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
-from threefold.kernel.spare_files import NO_ROOM
-from threefold.kernel.threads import in_own_thread
-
-_MAX_LOG_BYTES: Final = 2**20
-
-
-_FROZEN_AFTER_S: Final = 15.0
-
-
-# They belong to the caller's service, or are a person's secrets, which a process that stays for months must not keep.
-_NOT_INHERITED: Final = frozenset(
-    {"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "JOURNAL_STREAM", "THREEFOLD_PASSPHRASE"}
-)
-
-
-def start_guard(settings: Settings, config: Path) -> int:
-    """Start a guard that survives this process and its terminal, and return its process id. Raises BadInput.
-
-    It replaces a running one. Without a limit in the settings, it ends when the protection is back.
-    """
-    files = guard_files(settings)
-    environment = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED} | {DETACHED: "1"}
-    try:
-        files.create()
-        with _open_log(files.log) as log:
-            command = python_command("threefold", "guard", "--config", str(config.absolute()))
-            child = start_child(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=environment,
-                start_new_session=True,
-                cwd="/",
-            )
-    except OSError as error:
-        raise BadInput(
-            f"cannot start the guard in {files.path}: {(error.strerror or 'unknown reason').lower()}",
-            hint="run this as the user of Threefold's processes, or name another folder in [system] guard_dir",
-        ) from None
-    in_own_thread(child.wait)  # a caller that stays must not keep a zombie
-    return child.pid
-
-
-def _open_log(log: Path) -> BinaryIO:
-    """Open the guard's log, and begin a new one if it is large. Without room for one, the output is discarded."""
-    try:
-        with suppress(FileNotFoundError):
-            if log.stat().st_size > _MAX_LOG_BYTES:
-                log.replace(log.with_name(f"{log.name}.1"))
-        file = log.open("ab")
-    except OSError as error:
-        if error.errno not in NO_ROOM:
-            raise
-        return Path(os.devnull).open("ab")
-    hand_over(log)
-    return file
 
 
 def guard_pid(settings: Settings) -> int | None:
     return process_lock.running_pid(guard_files(settings))
-
-
-def guard_is_current(settings: Settings) -> bool:
-    """Whether a guard of this version runs. A guard outlives `threefold down`, and so also an upgrade."""
-    return process_lock.runs_this_version(guard_files(settings))
-
-
-def guard_is_frozen(settings: Settings) -> bool:
-    """Whether a guard runs, but has not looked at the primary for a while."""
-    files = guard_files(settings)
-    with suppress(OSError):
-        silent_s = SystemClock().now().timestamp() - files.lock.stat().st_mtime
-        return silent_s > _FROZEN_AFTER_S and process_lock.is_running(files)
-    return False
 
 
 def stop_guard(settings: Settings) -> bool:

@@ -18,7 +18,8 @@ from threefold.assembly.bootstrap.components import Components
 from threefold.kernel.clock import Clock
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.setup.home import CRM_USER, Home
-from threefold.supervisor.stack import PRIMARY, PROTECT, Stack
+from threefold.supervisor.servers import PROTECT
+from threefold.supervisor.stack import PRIMARY, Stack
 from threefold_crm.demo.narrator import Narrator
 from threefold_crm.demo.outcome import DemoOutcome
 from threefold_crm.demo.team import PictureUpdater, Team

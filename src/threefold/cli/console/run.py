@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+import socket
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -13,6 +14,7 @@ from threefold.assembly.bootstrap.web import certificate_of, console_folder_of, 
 from threefold.assembly.settings.host import load_host_console
 from threefold.assembly.settings.web import Console as ConsoleSection
 from threefold.cli.console.options import ConsoleOptions
+from threefold.cli.console.sleep import KeptConsole, sleep_when_idle, woken_console
 from threefold.cli.shared.common import ask_passphrase, execute
 from threefold.cli.shared.find_settings import all_systems, systems_folder
 from threefold.console import folder as console_folder
@@ -27,6 +29,7 @@ from threefold.kernel.loopback import is_loopback
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.kernel.wrapped_keys import Opener, Passphrase
 from threefold.service.notify import notify_ready
+from threefold.service.notify_socket import NotifySocket
 from threefold.ui.web import server
 
 
@@ -35,10 +38,13 @@ class _Setup:
     section: ConsoleSection
     settings_folder: Path
     folder: Path
-    files: Callable[[], Mapping[str, Path]]
+    system: str | None  # None: all systems
 
 
 def console(given: ConsoleOptions) -> None:
+    if kept := woken_console():
+        execute(_serve_again(given, kept), given.output, logs=True, ready=False)
+        return
     setup = _setup(given)
     console_folder.create_folder(setup.folder)
     if given.link or given.replace_link:
@@ -51,10 +57,10 @@ def _setup(given: ConsoleOptions) -> _Setup:
     if given.all_systems:
         all_systems()
         section, home = load_host_console(), systems_folder().absolute()
-        return _Setup(section, home, console_folder_of(section, home, None), all_systems)
+        return _Setup(section, home, console_folder_of(section, home, None), None)
     settings = given.settings
     folder = console_folder_of(settings.console, settings.folder, given.config)
-    return _Setup(settings.console, settings.folder, folder, lambda: {settings.system.name: given.config.absolute()})
+    return _Setup(settings.console, settings.folder, folder, settings.system.name)
 
 
 def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
@@ -70,18 +76,17 @@ def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
 async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
     from threefold.console.serve import serve  # noqa: PLC0415 - the links need no pages
 
-    section, clock = setup.section, SystemClock()
+    section = setup.section
     address, certificate = given.listen or section.listen, certificate_of(section, setup.settings_folder)
     any_port = given.listen is None and "listen" not in section.model_fields_set and section.public_url is None
     raise_open_file_limit()
-    with console_folder.locked(setup.folder), listener_of(section, address, or_free_port=any_port) as listener:
+    with console_folder.locked(setup.folder) as lock, listener_of(section, address, or_free_port=any_port) as listener:
         if not is_loopback(address) and section.public_url is None:
             hint = "set [console] public_url, such as https://dr.example.com:8085"
             raise BadInput(f"cannot listen on {address} without the console's host name", hint=hint)
-        opener = _opener(given)
-        jobs = Jobs(setup.folder, _environment(given, opener))
-        systems = Systems(setup.files, opener, clock)
-        running = Console(setup.folder, systems, given.all_systems, jobs, Links(setup.folder), clock)
+        tls_files = [str(each) for each in certificate or ()]
+        kept = KeptConsole(listener.fileno(), lock, str(setup.folder), setup.system, section.public_url, tls_files)
+        running = _console(given, kept, _opener(given))
         if given.with_records_api is not None:
             from threefold.console.records_site import add_api  # noqa: PLC0415 - a slow import
 
@@ -94,6 +99,29 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
         console_folder.note_url(setup.folder, section.url(address))
         announce = partial(_announce, given, address, _links(setup.folder, section.url(address)))
         await serve(running, listener, section.public_url, certificate, announce)
+
+
+async def _serve_again(given: ConsoleOptions, kept: KeptConsole) -> None:
+    """Serve after a sleep, with the port and the lock that the process has kept."""
+    from threefold.console.serve import serve  # noqa: PLC0415 - the links need no pages
+
+    certificate = (Path(kept.certificate[0]), Path(kept.certificate[1])) if kept.certificate else None
+    with socket.socket(fileno=kept.listener) as listener:
+        await serve(_console(given, kept, None), listener, kept.public_url, certificate, notify_ready)
+
+
+def _console(given: ConsoleOptions, kept: KeptConsole, opener: Opener | None) -> Console:
+    """Assemble the console. Under a supervisor it may sleep, unless it has a passphrase to keep or further work."""
+    folder = Path(kept.folder)
+    clock = SystemClock()
+    files = all_systems if kept.system is None else {kept.system: given.config.absolute()}.copy
+    jobs = Jobs(folder, _environment(given, opener))
+    running = Console(folder, Systems(files, opener, clock), given.all_systems, jobs, Links(folder), clock)
+    supervisor = NotifySocket()
+    has_further_work = given.with_plan or given.with_records_api is not None
+    if supervisor.address and opener is None and not has_further_work:
+        running.also["the release of unused memory"] = partial(sleep_when_idle, running, kept, supervisor)
+    return running
 
 
 def _opener(given: ConsoleOptions) -> Opener | None:

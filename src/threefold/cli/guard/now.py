@@ -14,6 +14,7 @@ from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.guard.options import GuardOptions
+from threefold.engine.guard.background import guard_is_frozen, start_guard
 from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.policy import Reading
@@ -23,7 +24,7 @@ from threefold.engine.health.active_site import GUARD_SESSION
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
-from threefold.workflows.guard_process import guard_is_frozen, guard_pid, start_guard
+from threefold.workflows.guard_process import guard_pid
 from threefold.workflows.serving.guard_recorder import read_knowledge
 from threefold.workflows.status.collector import open_for_status, read_holds
 from threefold.workflows.status.health import setup_of
@@ -85,8 +86,8 @@ async def _hand_over(given: GuardOptions, session: Session, first: Reading) -> N
     settings, clock = given.settings, SystemClock()
     files = guard_files(settings)
     _decide(files)
-    if not is_running(files) or guard_is_frozen(settings):
-        start_guard(settings, given.config)
+    if not is_running(files) or guard_is_frozen(files):
+        start_guard(files, given.config)
     given.output.note("waiting until commits return")
     deadline = clock.monotonic() + _TIMEOUT_S
     while clock.monotonic() < deadline:

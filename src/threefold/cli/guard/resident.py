@@ -18,8 +18,8 @@ from typing import Final
 
 from threefold.assembly import telemetry
 from threefold.cli.guard.recorder_process import CHILD, RecorderProcess
-from threefold.engine.guard.folder import GuardFolder
-from threefold.engine.guard.plan import DETACHED, GuardPlan
+from threefold.engine.guard.folder import DETACHED, GuardFolder
+from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.watch import Guard
 from threefold.engine.health.active_site import HELD_GUARD_SESSION

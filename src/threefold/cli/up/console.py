@@ -16,7 +16,8 @@ from threefold.kernel.file_lock import is_locked
 from threefold.setup.create import free_ports
 from threefold.setup.ports import port_problem
 from threefold.supervisor.restarts import RestartCallbacks
-from threefold.supervisor.stack import CONSOLE, Stack
+from threefold.supervisor.servers import CONSOLE
+from threefold.supervisor.stack import Stack
 
 _START_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1

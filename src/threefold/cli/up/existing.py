@@ -22,7 +22,6 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.bootstrap.files_rows import references_by_database
-from threefold.assembly.bootstrap.guard import is_known_not_production
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.status import view
@@ -32,6 +31,8 @@ from threefold.cli.up.foreground import renew_sheet, run
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.services import Installer, missing_lines
+from threefold.cli.up.shrink import Shrinker
+from threefold.cli.up.stopped import stop_report
 from threefold.engine.check.cluster_rules import SLOT
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.active_site import APPLICATION_NAME
@@ -55,7 +56,9 @@ from threefold.supervisor import hand_over
 from threefold.supervisor.flow import bring_up, snapshots_and_timeline, start_agents
 from threefold.supervisor.restarts import RestartCallbacks, with_hint
 from threefold.supervisor.schedule import Schedule
-from threefold.supervisor.stack import CRM, PROTECT, SOURCE, Stack
+from threefold.supervisor.servers import CRM, PROTECT, SOURCE
+from threefold.supervisor.stack import Stack
+from threefold.supervisor.up_lock import HeldLock
 from threefold.workflows.checks import site_stores
 from threefold.workflows.disaster.lone_store import lone_store_refusal
 from threefold.workflows.status.collector import open_for_status, read_status
@@ -72,7 +75,7 @@ _DEGRADED_MEASUREMENTS: Final = 3
 _POLL_S: Final = 0.5
 
 
-def protect(home: Home, given: UpOptions, installer: Installer) -> None:
+def protect(home: Home, given: UpOptions, installer: Installer, lock: HeldLock) -> None:
     output = given.output
     administrator = database.administrator(given.admin, home, output) if given.admin else None
     protection = ExistingPrimarySteps(home, given, administrator)
@@ -82,14 +85,14 @@ def protect(home: Home, given: UpOptions, installer: Installer) -> None:
         reports=protection.reports,
         new_store=given.new_store,
         offer_services=installer.offer,
+        shrink=Shrinker(lock, output, lambda: protection.primary.dsn).run,
     )
     work = run(home, output, flow, with_guard=not given.stores_only)
     execute(work, output, logs=given.stores_only)  # which is also a service
     if hand_over.is_complete(home.folder):
         return
-    facts, lines = execute(database.after_stop(home, protection.primary), output) if protection.began else ({}, [])
-    assurance = "" if is_known_not_production(home.settings) else "; no confirmed change is lost"
-    output.result({"stopped": True, **facts}, f"Threefold is stopped{assurance}.", *lines)
+    facts, lines = stop_report(home, protection.primary if protection.began else None, output)
+    output.result(facts, *lines)
 
 
 def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> None:

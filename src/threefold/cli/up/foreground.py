@@ -5,22 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from rich.markup import escape
 
-from threefold.cli.shared.output import Output, Terminal
+from threefold.assembly.bootstrap.guard import guard_files
+from threefold.cli.shared.output import Output
+from threefold.cli.up.log_printer import LogPrinter
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.service.folder_services import has_guard_service
+from threefold.service.unit_folder import has_guard_service
+from threefold.setup.from_stores.successor import MARK
 from threefold.setup.home import Home
-from threefold.supervisor.guard import GuardKeeper
+from threefold.supervisor.guard import GuardDuty, GuardKeeper
 from threefold.supervisor.lifetime import run_until_stopped
 from threefold.supervisor.restarts import RestartCallbacks
 from threefold.supervisor.stack import Stack
-from threefold.workflows.disaster.recovery_sheet import facts_of_primary, write_sheet
-
-_COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
+from threefold.workflows.disaster.recovery_sheet import facts_of_primary, refresh_sheet
 
 
 async def run(
@@ -32,25 +33,34 @@ async def run(
     with_guard: bool = True,
 ) -> None:
     """Run ``work``, which starts the servers, and print their logs until a signal or a failure stops them."""
-    console = Terminal(stderr=True)
-
-    def print_log_line(process: str, line: str) -> None:
-        if output.as_json:
-            output.line("log", {"process": process, "line": line})
-        elif not output.quiet:
-            console.print(f"[{_COLOURS.get(process, 'bold')}]{process:>8}[/] {escape(line)}", soft_wrap=True)
-
     clock, reports = SystemClock(), RestartCallbacks(output.warn, output.note)
-    stack = Stack(home, clock, print_log_line, pretty_logs=not output.as_json, logs_to_files=logs_to_files)
-    guard = GuardKeeper(home, reports, clock, partial(has_guard_service, home.folder)) if with_guard else None
-    await run_until_stopped(home, stack, work, reports, guard)
+    stack = Stack(home, clock, LogPrinter(output), pretty_logs=not output.as_json, logs_to_files=logs_to_files)
+    duty = guard_duty(home) if with_guard else None
+    guard = GuardKeeper(duty, reports, clock) if duty else None
+    if guard:
+        guard.start()  # first: commits may be waiting already, and the stores may be away
+    try:
+        await run_until_stopped(home, stack, partial(work, stack), reports, guard)
+    finally:
+        if guard and home.owns_primary:  # its PostgreSQL has stopped too
+            await guard.stop()
+
+
+def guard_duty(home: Home) -> GuardDuty | None:
+    """Describe the folder's guard, or return None if its commits may wait without a limit."""
+    settings = home.settings
+    if settings.system.max_wait is None:
+        return None
+    return GuardDuty(
+        guard_files(settings), home.config, settings.folder / MARK, partial(has_guard_service, home.folder)
+    )
 
 
 async def renew_sheet(home: Home, dsn: str, output: Output) -> Path | None:
     """Write the recovery sheet again, with what the server needs today. A failure is a warning."""
     try:
         facts = await facts_of_primary(dsn)
-        return write_sheet(home.settings, facts, SystemClock().now()) if facts else None
+        return refresh_sheet(home.settings, facts, SystemClock().now()) if facts else None
     except ThreefoldError as error:
         output.warn(escape(error.message))
         return None

@@ -22,7 +22,7 @@ from threefold.setup.home import Home
 from threefold.supervisor import hand_over
 from threefold.supervisor.preflight import refusal
 from threefold.supervisor.survey import obstacles, standby_folder
-from threefold.supervisor.up_lock import AS_SERVICE, hold_up_lock, is_free
+from threefold.supervisor.up_lock import AS_SERVICE, HeldLock, hold_up_lock, is_free
 
 if TYPE_CHECKING:
     from threefold.cli.up.services import Installer
@@ -43,20 +43,21 @@ def up(given: UpOptions) -> None:
     if services:
         _beside_services(home, given, services)
         return
-    with hold_up_lock(home.folder, standby_folder(home)):
+    with hold_up_lock(home.folder, standby_folder(home)) as lock:
         hand_over.clear(home.folder)
         home.link_stores()
         error = refusal(obstacles(home, new_store=given.new_store, stores_only=given.stores_only))
         if error is not None:
             raise error
-        installer = _run_servers(home, given)
+        installer = _run_servers(home, given, lock)
     if code := installer.wait():  # it continues when the lock is free
         sys.exit(code)
 
 
-def _run_servers(home: Home, given: UpOptions) -> Installer:
+def _run_servers(home: Home, given: UpOptions, lock: HeldLock) -> Installer:
     from threefold.cli.up import existing, foreground  # noqa: PLC0415 - takes a second, which a refusal does not need
     from threefold.cli.up.own_primary import OwnPrimary  # noqa: PLC0415
+    from threefold.cli.up.resident import report_hand_over  # noqa: PLC0415
     from threefold.cli.up.services import Installer  # noqa: PLC0415
     from threefold.supervisor.flow import bring_up  # noqa: PLC0415
 
@@ -73,9 +74,9 @@ def _run_servers(home: Home, given: UpOptions) -> Installer:
         )
         execute(foreground.run(home, output, work), output)
     else:
-        existing.protect(home, given, installer)
+        existing.protect(home, given, installer, lock)
     if hand_over.is_complete(home.folder):
-        output.result({"stopped": True, "handed_over": True}, "The services take over, so `threefold up` ends.")
+        report_hand_over(output)
     elif home.owns_primary and not given.stores_only:
         output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
     return installer

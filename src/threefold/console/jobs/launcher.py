@@ -54,6 +54,11 @@ class Jobs:
     def running(self, system: str) -> list[Job]:
         return [job for job in self.of_system(system) if job.end() is None]
 
+    def has_runners(self) -> bool:
+        """Decide whether a job of this console runs."""
+        self._forget_ended_runners()
+        return bool(self._runners)
+
     def start(self, job: Job) -> None:
         """Record a job, and start the process that runs it.
 

@@ -27,6 +27,7 @@ from threefold.engine.production.standing import Role
 from threefold.engine.production.succession import succession_from
 from threefold.kernel.spare_files import SpareFiles
 
+DETACHED: Final = "THREEFOLD_GUARD_DETACHED"  # in the environment of a guard that no supervisor has started
 # A running guard renews the decision to go on. One that is older than this was made about another outage.
 _GOING_ON_EXPIRY_S: Final = 900.0
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import uvicorn
 from starlette.types import ASGIApp
+from uvicorn.server import ServerState
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
@@ -86,6 +87,16 @@ def url_of(listener: socket.socket) -> str:
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
 
+class Traffic(ServerState):
+    """The connections and requests of a server, as uvicorn counts them, and whether the server was asked to stop."""
+
+    is_stopping = False
+
+    @property
+    def is_quiet(self) -> bool:
+        return not (self.connections or self.tasks or self.is_stopping)
+
+
 class _Server(uvicorn.Server):
     """A uvicorn server that logs no requests, and tells its owner when it serves.
 
@@ -104,6 +115,7 @@ class _Server(uvicorn.Server):
                 **options,
             )
         )
+        self.server_state: Traffic = Traffic()
         self._serving = serving
         self._has_own_signals = False
 
@@ -125,7 +137,7 @@ class _Server(uvicorn.Server):
         return nullcontext() if self._has_own_signals else super().capture_signals()
 
     def request_exit(self) -> None:
-        self.should_exit = True
+        self.should_exit = self.server_state.is_stopping = True
 
 
 def run_public(app: ASGIApp, address: str, serving: _Serving, name: str) -> None:
@@ -157,9 +169,11 @@ async def serve_http(
     on_ready: Callable[[], None],
     background: Callable[[], Coroutine[Any, Any, None]],
     certificate: tuple[Path, Path] | None = None,
+    traffic: Traffic | None = None,
 ) -> None:
     """Serve until SIGTERM, SIGINT or SIGHUP, or until ``background`` raises. ``certificate``: with its key."""
     server = _plain_server(app, certificate)
+    server.server_state = traffic or Traffic()
     server.return_on_signals()
     task = asyncio.create_task(background())
     task.add_done_callback(lambda _: server.request_exit())

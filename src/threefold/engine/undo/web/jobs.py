@@ -143,6 +143,10 @@ class JobRunner:
         entries = [entry for entry in service.audit() if self._database in {None, entry.database}]
         return [to_json(entry) for entry in entries[:_MAX_AUDIT_ENTRIES]]
 
+    def has_jobs(self) -> bool:
+        """Decide whether a job runs, or its result is kept. The results outlast the past copy."""
+        return bool(self._jobs)
+
     def samples(self) -> list[Sample]:
         """Return the metric of how many jobs are running or waiting."""
         return [JOBS.of(sum(job.ended is None for job in self._jobs.values()))]
