@@ -16,12 +16,14 @@ import pytest
 
 from tests.support.command_line import place
 from tests.support.key_derivation import CachedScrypt
+from tests.support.plain_output import assert_plain, unwrapped
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.processes import VERB, Process
 from tests.support.service.command import write_certificate
 from tests.support.sites.lost_site import (
     PASSPHRASE,
+    Machine,
     keys_by_position,
     machine,
     sheet_commands,
@@ -48,6 +50,15 @@ ADMIN = ("--admin", SUPERUSER)
 EDIT = '\n[retention]\ndaily = 11\n[[drill.plan]]\nname = "default"\ncommand = "touch ran"\n'
 
 
+async def _recover_at_a_terminal(here: Machine, arguments: list[str]) -> None:
+    process = here.start(*arguments, environment={"COLUMNS": "80"})
+    assert await process.ended() == 0, process.output
+    assert_plain(process.output, max_lines=40)
+    said = unwrapped(process.output)
+    assert (said.count("no credentials"), said.count("may be missing")) == (1, 0), said
+    assert f"--admin {SUPERUSER}" in said
+
+
 @pytest.mark.extra
 async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
@@ -61,6 +72,7 @@ async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) ->
             (uploads / "offer.pdf").write_text("offer")
             await primary.sql("CREATE TABLE attachments AS SELECT 'offer.pdf' AS path")
 
+            assert "sheet-outdated" not in (await here.run("status", "--config", old / "threefold.toml"))["output"]
             await here.from_stores("look", first, second)
             refusal = await here.run("up", "look", *ADMIN, code=3, PGPASSWORD=PASSWORD)
             assert "its site is alive" in refusal["error"]
@@ -84,7 +96,7 @@ async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) ->
         recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
         recover[recover.index("--into") + 1], recover[recover.index("--port") + 1] = "data", str(recovered.server.port)
         try:
-            await here.run(*recover[1:])
+            await _recover_at_a_terminal(here, recover[1:])
             assert protect[-1] == "--service"
             async with here.up(*protect[2:-1]) as up:
                 assert "S2 has no credentials" in up.output

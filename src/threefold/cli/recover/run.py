@@ -32,6 +32,7 @@ from threefold.cli.shared.output import Terminal
 from threefold.engine.files.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
 from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.machine.clusters import debian_clusters
 from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.point.kept_history import has_history
@@ -187,7 +188,7 @@ def _report(
     if files.sets and is_latest:
         recovery = replace(recovery, notes=(*recovery.notes, _UNCONFIRMED))
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
-    has_other_rules = reused and boot and (boot.unit or "").startswith("postgresql@")  # those in /etc/postgresql
+    has_other_rules = reused and boot and boot.unit and _has_rules_in_etc(recovery.into)
     closed = why_closed(recovery.into) if recovery.server and not has_other_rules else ""
     reload = f"kill -HUP $(head -1 {shlex.quote(str(recovery.into / 'postmaster.pid'))})"
     steps = [
@@ -219,6 +220,11 @@ def _report(
             *map(on_lines, steps),
         ],
     )
+
+
+def _has_rules_in_etc(folder: Path) -> bool:
+    """Decide whether a cluster of Debian runs this folder with the pg_hba.conf in /etc/postgresql."""
+    return any(each.has_folder(folder) and not each.reads_data_folder for each in debian_clusters())
 
 
 def _index_lines(recovery: RecoveryResult) -> list[str]:

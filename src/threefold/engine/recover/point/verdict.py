@@ -43,7 +43,7 @@ def verdict_of(
         reasons = ["they did not wait for the stores"]
     if reasons:
         return Verdict(_shown(last), f"commits after {_shown(last)} may be missing: {'; '.join(reasons)}.", True)
-    if isinstance(plan.target, Time):
+    if isinstance(plan.target, Time) and not stop.notes:  # a note can say that the replay ends earlier
         return Verdict(_shown(plan.target.at))
     if not isinstance(plan.target, Latest):
         return Verdict(_shown(last))

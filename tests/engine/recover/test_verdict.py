@@ -1,0 +1,59 @@
+"""A recovery says once whether commits are lost, and rules a loss out only as far as the stores can."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.plain_output import lapses
+from threefold.engine.recover.plan.targets import Latest, Time
+from threefold.engine.recover.point.doubts import single_store_note
+from threefold.engine.recover.point.protected_server import LeaderReport
+from threefold.engine.recover.point.verdict import Verdict, verdict_of
+from threefold.engine.recover.wal.stop_point import StopPoint
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.degraded import PERIODS, Declaration
+
+COMMIT, IDLE = (datetime(2027, 1, 2, hour, tzinfo=UTC) for hour in (10, 12))
+END = Lsn(1000)
+WAITS = LeaderReport((1, 1), IDLE, streaming=True, wal_end=(IDLE, END), commits_wait=True)
+
+
+def _verdict(report: LeaderReport | None, *notes: str, target: Any = None, has_limit: bool = False) -> Verdict:
+    plan = Mock(target=target or Latest(), is_earlier_history=False, end=END)
+    found = verdict_of(plan, StopPoint(END, 1, COMMIT, END), report, notes, has_limit=has_limit, is_copy=False)
+    assert not [each for each in lapses(found.loss) if each.startswith("term")]
+    return found
+
+
+@pytest.mark.parametrize(
+    ("report", "has_limit", "words"),
+    [
+        (WAITS, False, "none is lost, unless"),
+        (WAITS, True, "12:00:00 UTC are missing only if the old server worked on without the stores"),
+        (replace(WAITS, wal_end=(IDLE, Lsn(1001))), True, "10:00:00 UTC are missing only if"),
+        (replace(WAITS, stopped=True), False, "after Threefold had stopped"),
+        (replace(WAITS, commits_wait=False), False, "missing only if they did not wait"),
+        (replace(WAITS, confirms_early=True), False, "10:00:00 UTC may be missing"),
+        (None, False, "cannot show"),
+    ],
+)
+def test_the_last_report_decides(report: LeaderReport | None, has_limit: bool, words: str) -> None:
+    found = _verdict(report, has_limit=has_limit)
+    assert words in found.loss
+    assert found.is_warning == ("may be missing" in words)
+
+
+def test_all_doubts_become_one_warning() -> None:
+    period = Declaration(1, 1, END, IDLE.isoformat(), "db1", 0, name=f"{PERIODS}a").sentence
+    found = _verdict(WAITS, period, period, single_store_note("S1", END), has_limit=True)
+    assert found.is_warning
+    assert [found.loss.count(each) for each in ("missing", "10:00:00", "db1", "only S1")] == [1, 1, 1, 1]
+
+
+def test_a_chosen_moment_is_no_loss() -> None:
+    assert _verdict(WAITS, target=Time(IDLE)) == Verdict("2027-01-02 12:00:00 UTC")
