@@ -13,6 +13,7 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.cli.shared.common import execute
 from threefold.cli.up.lossy_output import drop_output_without_room
+from threefold.cli.up.missing_secrets import with_missing_secrets
 from threefold.cli.up.options import UpOptions
 from threefold.kernel.child_process import start_child
 from threefold.kernel.errors import BadInput, Refused
@@ -32,6 +33,7 @@ def up(given: UpOptions) -> None:
     drop_output_without_room()
     home = Home.at(given.folder, new_store=given.new_store)
     _check_options(given, home)
+    home = with_missing_secrets(home, given)
     for warning in credential_warnings(home.settings):
         given.output.warn(escape(warning))
     services = _services_that_run(home, given)
