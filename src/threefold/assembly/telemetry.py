@@ -17,6 +17,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final, TextIO
 
+from threefold.kernel.lean_import import import_lean
+
 FORMATS: Final = ("json", "text", "pretty")
 
 _SYSLOG_PRIORITY: Final = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
@@ -87,6 +89,7 @@ class LineHandler(logging.Handler):
 
 
 def _formatter(*, terminal: bool) -> logging.Formatter:
+    import_lean("structlog")
     import structlog  # noqa: PLC0415 - a sixth of the start of a command, and most commands log nothing
 
     name = os.environ.get("THREEFOLD_LOG", "")

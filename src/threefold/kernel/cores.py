@@ -9,35 +9,28 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.cgroups import cgroup_folders
+from threefold.kernel.memory import memory_bytes
+
+_QUOTA_FILES: Final = {1: ("cpu.cfs_quota_us", "cpu.cfs_period_us"), 2: ("cpu.max",)}
+_MEMORY_PER_THREAD: Final = 500 * 10**6  # its buffers, or a worker process in its place, take about a tenth of this
 _THREADS_MAX: Final = 8  # one event loop feeds them, and each needs some MiB of memory
 
 
 def compute_threads(root: Path = Path("/")) -> int:
     """Return how many threads to use for CPU-bound work: one for each core that this process may use, at most 8.
 
-    ``root`` is the folder that contains proc and sys.
+    A container with little memory on a large host gets fewer. ``root`` is the folder that contains proc and sys.
     """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return min(cores, _THREADS_MAX, *_quotas(root))
+    affordable = max(memory_bytes(root) // _MEMORY_PER_THREAD, 2)
+    return min(cores, _THREADS_MAX, affordable, *_quotas(root))
 
 
 def _quotas(root: Path) -> Iterator[int]:
     """Yield the processor quotas (``docker --cpus``, ``CPUQuota=``) of our cgroup and its parents, in cores."""
-    try:
-        lines = (root / "proc/self/cgroup").read_text(errors="surrogateescape").splitlines()
-    except OSError:
-        return
-    for line in lines:
-        controllers, _, path = line.partition(":")[2].partition(":")
-        if not controllers:  # cgroup version 2
-            mount, files = "sys/fs/cgroup", ["cpu.max"]
-        elif "cpu" in controllers.split(","):
-            mount, files = "sys/fs/cgroup/cpu", ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
-        else:
-            continue
-        group = Path(path.lstrip("/"))
-        for folder in (group, *group.parents):  # a container may have its own group at the top of the mount
-            with suppress(OSError, ValueError):  # no such group, or the quota is "max"
-                quota, period = map(int, " ".join((root / mount / folder / name).read_text() for name in files).split())
-                if quota > 0 and period > 0:
-                    yield math.ceil(quota / period)
+    for version, folder in cgroup_folders("cpu", root):
+        with suppress(OSError, ValueError):  # no such group, or the quota is "max"
+            quota, period = map(int, " ".join((folder / name).read_text() for name in _QUOTA_FILES[version]).split())
+            if quota > 0 and period > 0:
+                yield math.ceil(quota / period)

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, unquote, urlsplit
 
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.lean_import import import_lean
 from threefold.kernel.threads import in_own_thread
 
 if TYPE_CHECKING:
@@ -159,8 +160,8 @@ def _load() -> None:
     The import takes longer than many requests, so it happens on first use and outside their time limit.
     """
     try:
-        for name in ("httpx", "httpcore"):
-            import_module(name)
+        import_lean("httpx")
+        import_module("httpcore")
     except (ImportError, OSError) as error:  # not cached: the next request tries again
         raise NotSent(f"cannot load the HTTP client: {error}") from None
 

@@ -6,11 +6,15 @@ never shrink: the DRaaS server used a quarter more memory than it needed. A fixe
 
 The threshold is above the size of a log entry (1 MiB), because entries are allocated and freed all the time. Each mmap
 costs a page fault for every 4 KiB, which was a third of the DRaaS server's CPU time with much WAL. M_TRIM_THRESHOLD
-keeps some free memory at the top of the heap, so that entries do not cause constant returns and new requests.
+keeps some free memory at the top of the heap, so that entries do not cause constant returns and new requests. When
+the process is quiet, it returns that too, and the free pages within the heap.
 
-**Short-lived processes** (`keep_large_blocks`). A snapshot or a recovery allocates blocks of 1 MiB and packs of 16 MiB,
-some dozens at a time. If these were returned to the system, the page faults would cost a fifth of the CPU time of a
-snapshot that uploads nothing. All threads share one heap, so that each reuses the blocks that the others have freed.
+All threads share one heap, so that each reuses the blocks that the others have freed. By default, glibc makes up to
+eight heaps for each core.
+
+**Short-lived processes** (`keep_large_blocks`). A recovery allocates blocks of some MiB, dozens at a time. If these
+were returned to the system, each would cost its page faults again. A snapshot runs beside the application, so it
+returns its packs as a long-running process does.
 
 With musl and on macOS, nothing is changed: they return large blocks by default.
 """
@@ -19,8 +23,12 @@ from __future__ import annotations
 
 import ctypes
 import sys
+from functools import cache
+from threading import Event, Thread
+from time import process_time
 from typing import Final
 
+_LIBC: Final = ctypes.CDLL(None) if sys.platform == "linux" else None
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
@@ -29,12 +37,21 @@ _TRIM_THRESHOLD_BYTES: Final = 16 * 1024 * 1024
 _BUFFER_BYTES: Final = 128 * 1024
 _MAX_MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024  # the maximum of older versions of glibc
 _LARGE_TRIM_THRESHOLD_BYTES: Final = 128 * 1024 * 1024
+_QUIET_INTERVAL_S: Final = 5.0
+_QUIET_CORE_SHARE: Final = 0.1  # a busier process would soon need its free pages again
 
 
 def return_large_blocks() -> None:
     """Make malloc return large freed blocks to the system, for the rest of this long-running process."""
     _mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)
     _mallopt(_M_TRIM_THRESHOLD, _TRIM_THRESHOLD_BYTES)
+    _mallopt(_M_ARENA_MAX, 1)
+    _watch_for_quiet()
+
+
+def return_free_pages() -> None:
+    """Return the free pages of the heap to the system now, also those between blocks that are in use."""
+    _call("malloc_trim", 0)
 
 
 def return_all_buffers() -> None:
@@ -52,10 +69,28 @@ def keep_large_blocks() -> None:
     _mallopt(_M_ARENA_MAX, 1)
 
 
+@cache
+def _watch_for_quiet() -> None:
+    """Start the one thread that returns the free pages after each interval in which the process did little."""
+
+    def watch() -> None:
+        """Compare the processor time before and after each interval, until the process ends."""
+        while True:
+            before_s = process_time()
+            Event().wait(_QUIET_INTERVAL_S)
+            if process_time() - before_s < _QUIET_CORE_SHARE * _QUIET_INTERVAL_S:
+                return_free_pages()
+
+    Thread(target=watch, name="free pages", daemon=True).start()
+
+
 def _mallopt(parameter: int, value: int) -> None:
-    """Set one parameter of glibc's malloc. Does nothing where mallopt(3) does not exist."""
-    if sys.platform != "linux":
-        return
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        mallopt(parameter, value)
+    """Set one parameter of glibc's malloc."""
+    _call("mallopt", parameter, value)
+
+
+def _call(name: str, *arguments: int) -> None:
+    """Call a function of glibc. Does nothing where it does not exist."""
+    function = getattr(_LIBC, name, None)
+    if function is not None:
+        function(*arguments)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 from pydantic import ValidationError
@@ -146,9 +147,10 @@ async def test_frequent_scheduled_snapshots_cause_no_pause():
 
 
 async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeypatch, tmp_path):
-    monkeypatch.setattr(log_bound_access, "memory_bytes", lambda: 384 * 2**20)
-    reason = await log_bound_access.SnapshotAccess(None, ["touch", tmp_path / "started"]).take()
-    assert "it needs 400 MB of memory" in reason
+    monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 190 * 10**6)
+    parts = SimpleNamespace(settings=SimpleNamespace(snapshot=Snapshot(max_memory="200MB")))
+    reason = await log_bound_access.SnapshotAccess(parts, ["touch", tmp_path / "started"]).take()
+    assert "it needs 200 MB of memory" in reason
     assert not (tmp_path / "started").exists()
 
 

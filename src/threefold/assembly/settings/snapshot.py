@@ -1,15 +1,18 @@
-"""The section [snapshot]: how much of the uplink and the server's disk a snapshot may use, and when one is added."""
+"""The section [snapshot]: how much of the uplink, the disk and the memory a snapshot may use, and when one is added."""
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 from typing import Annotated, Final
 
-from pydantic import BeforeValidator, Field
+from pydantic import BeforeValidator, ByteSize, Field, TypeAdapter
 
 from threefold.assembly.settings.values import Section, clean, duration
 from threefold.kernel.errors import BadInput
 from threefold.kernel.rate_limit import rate_of
+from threefold.kernel.snapshot_memory import MIN_LIMIT_BYTES
+from threefold.kernel.words import size
 
 _MIN_RATE: Final = 32_000  # a lower one usually lacks its unit, and the snapshot would never end
 _MIN_REPLAY: Final = timedelta(seconds=1)
@@ -45,6 +48,22 @@ def _replay_limit(value: object) -> timedelta | None:
     return limit
 
 
+def _memory_limit(value: object) -> int | None:
+    """Read the limit on a snapshot's memory, in bytes; None for "auto". Raises ValueError."""
+    text = str(clean(value)).strip()
+    if value is None or text.lower() == "auto":
+        return None
+    if not re.fullmatch(r"[0-9]{1,15}(\.[0-9]+)? *([kmgt]i?)?b?", text, re.IGNORECASE):
+        raise ValueError(f'not a size: {value!r}; write a number and a unit, such as "200MB", or "auto"')
+    limit = int(TypeAdapter(ByteSize).validate_python(text.lower().removesuffix("b") + "b"))
+    if limit < MIN_LIMIT_BYTES:
+        raise ValueError(
+            f'a snapshot needs at least {size(MIN_LIMIT_BYTES)}, and this is {size(limit)}; write, for example, "200MB"'
+        )
+    return limit
+
+
+_MemoryLimit = Annotated[int | None, BeforeValidator(_memory_limit)]
 _Rate = Annotated[float | None, BeforeValidator(_validated)]
 _ReplayLimit = Annotated[timedelta | None, BeforeValidator(_replay_limit)]
 
@@ -55,6 +74,9 @@ class Snapshot(Section):
     rate: _Rate = Field(default=None, description="The maximum rate to each store, such as 20MB/s. Absent: no limit.")
     read_rate: _Rate = Field(default=None, description="The maximum rate from PostgreSQL. Absent: no limit.")
     commits_first: bool = Field(default=True, description="Slow down while the uplink to the stores is full.")
+    max_memory: _MemoryLimit = Field(
+        default=None, description="The most memory for a snapshot, such as 200MB. Absent: as the database requires."
+    )
     max_replay: _ReplayLimit = Field(
         default=timedelta(minutes=5),
         description="The DRaaS server takes a snapshot when the log since the last one would take longer to replay: a "

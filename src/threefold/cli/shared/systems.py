@@ -17,7 +17,6 @@ from threefold.cli.shared.options import ServerOptions
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.workflows.serving.monitoring import Monitors, monitoring
-from threefold.workflows.serving.systems import Supervisor
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 
@@ -43,6 +42,8 @@ async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Pa
 
 
 async def _serve_all(verb: str, work: MonitoredWork, listen: str | None) -> None:
+    from threefold.workflows.serving.systems import Supervisor  # noqa: PLC0415 - after the lean import of structlog
+
     async with monitoring(verb, None, listen) as monitors:
         supervisor = Supervisor(all_systems, partial(work, monitors), monitors.system, SystemClock())
         await supervisor.run(stop=on_signal(), reload=on_signal(signal.SIGHUP))

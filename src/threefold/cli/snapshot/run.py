@@ -34,7 +34,7 @@ from threefold.engine.snapshot.server_record import record_server
 from threefold.engine.snapshot.settled import until_settled
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
-from threefold.kernel.malloc import keep_large_blocks
+from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import duration, size
 from threefold.postgres.conninfo import checked_conninfo
@@ -69,7 +69,7 @@ async def snapshot(given: SnapshotOptions) -> None:
 
 async def _take(given: SnapshotOptions, pin: Callable[[Components, str], Awaitable[str]] | None = None) -> None:
     """Take a snapshot, and print the result. ``pin`` pins it by its id, and returns a text for the user."""
-    keep_large_blocks()
+    return_large_blocks()
     output, limits = given.output, given.settings.snapshot
     rate = limits.rate if given.rate is None else snapshot_rate(given.rate)
     read_rate = limits.read_rate if given.read_rate is None else snapshot_rate(given.read_rate)
@@ -194,6 +194,7 @@ class _Job:
             dsn=dsn,
             allow_damaged_pages=self.given.allow_damaged_pages,
             pace=self.pace,
+            max_memory=parts.settings.snapshot.max_memory,
         )
 
 

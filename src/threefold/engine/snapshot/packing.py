@@ -15,15 +15,15 @@ from threefold.engine.snapshot.pace import Pace
 from threefold.engine.snapshot.tar import MemberEnd, MemberKind, TarMember
 from threefold.kernel.cores import compute_threads
 from threefold.kernel.errors import Damaged
+from threefold.kernel.snapshot_memory import Buffers, buffers_within
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
-from threefold.storage.vault.chunker import Chunker, ChunkNamer
+from threefold.storage.vault.chunker import CHUNK_BYTES, Chunker, ChunkNamer
 from threefold.storage.vault.manifest import Directory, File
 from threefold.storage.vault.pack import ChunkLocation, PackBuilder
 from threefold.storage.vault.uploads import Uploads
 
 _THREADS: Final = compute_threads()
-_CHUNKS_AT_WORK: Final = 4 * _THREADS
 _INLINE_BYTES: Final = 32 * 1024  # most files are this small: handing one to a thread costs more than its work
 
 
@@ -47,10 +47,12 @@ class Intake:
     """Turns the files of a base backup into chunks, and the new chunks into packs, which it uploads.
 
     It collects the files, the directories and the chunk table for the manifest. ``known`` has the chunks that the vault
-    holds already.
+    holds already. ``max_memory`` is the limit of the whole process, in bytes.
     """
 
-    def __init__(self, vault: Vault, known: Mapping[bytes, ChunkLocation], uploads: Uploads, pace: Pace) -> None:
+    def __init__(
+        self, vault: Vault, known: Mapping[bytes, ChunkLocation], uploads: Uploads, pace: Pace, max_memory: int | None
+    ) -> None:
         """Begin the first pack, and create the pool of threads that works on the chunks."""
         self.files: list[FileDraft] = []
         self.directories: list[Directory] = []
@@ -68,6 +70,9 @@ class Intake:
         self._at_work: deque[tuple[FileDraft, int, asyncio.Future[tuple[bytes, bytes | None]]]] = deque()
         self._pack = self._new_pack()
         self._threads = ThreadPoolExecutor(_THREADS, "chunks")
+        self._max_memory = max_memory
+        self._expected_chunks = 0
+        self._buffers = self._fitting_buffers()
 
     def __enter__(self) -> Self:
         return self
@@ -76,11 +81,22 @@ class Intake:
         """Shut down the threads that work on chunks, and drop the work that they have not begun."""
         self._threads.shutdown(cancel_futures=True)
 
+    def expect(self, database_bytes: int) -> None:
+        """Leave room for the lists of a database of this size. Raises Refused if the limit is too low for them."""
+        self._expected_chunks = database_bytes // CHUNK_BYTES
+        self._buffers = self._fitting_buffers()
+
+    def _fitting_buffers(self) -> Buffers:
+        """Choose the buffers that fit into the limit beside the lists, which grow with each file. Raises Refused."""
+        chunks = len(self._known) + max(len(self.names), self._expected_chunks)
+        return buffers_within(self._max_memory, threads=_THREADS, chunks=chunks, files=len(self.files))
+
     async def take(self, prefix: str, item: TarMember | memoryview | MemberEnd) -> None:
         """Store the next item of a tar archive: a header, data, or a file's end. Its paths belong under ``prefix``."""
         if isinstance(item, TarMember):
             if item.kind is MemberKind.FILE:
                 self.files.append(FileDraft(prefix + item.path, item.mode, item.size, item.mtime))
+                self._buffers = self._fitting_buffers()
             elif item.kind is MemberKind.DIRECTORY:
                 self.directories.append(Directory((prefix + item.path).rstrip("/"), item.mode))
                 if prefix + item.path == "pg_wal":
@@ -93,7 +109,7 @@ class Intake:
             file = self.files[-1]
             file.crc32c = google_crc32c.extend(file.crc32c, chunk)
             self._at_work.append((file, len(chunk), self._start(chunk)))
-            while len(self._at_work) >= _CHUNKS_AT_WORK:
+            while len(self._at_work) >= self._buffers.chunks_at_work:
                 await self._settle_oldest()
 
     async def finish(self) -> None:
@@ -136,7 +152,7 @@ class Intake:
         self._numbers[name] = len(self.names)
         self.names.append(name)
         self.places.append(place)
-        if self._pack.full:
+        if self._pack.full or self._pack.size >= self._buffers.pack_bytes:
             await self._send_pack()
 
     def _new_pack(self) -> PackBuilder:
@@ -148,4 +164,4 @@ class Intake:
         if self._pack.empty:
             return
         pack, self._pack = self._pack, self._new_pack()
-        await self._pace.put(self._uploads, packs.pack_key(pack.pack), await asyncio.to_thread(pack.finish))
+        await self._pace.put(self._uploads, packs.pack_key(pack.pack), pack.finish())

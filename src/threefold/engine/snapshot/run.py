@@ -2,8 +2,8 @@
 
 Nothing is written to the local disk. The tar streams are split into files and the files into chunks. Threads hash
 and compress the chunks. Chunks that the vault lacks are encrypted into packs, which are uploaded to all three stores
-while the next pack fills. Memory is bounded by the chunks in work and the packs in flight, whatever the size of the
-database. A slow store does not delay the snapshot (vault/uploads.py). pace.py limits its rate.
+while the next pack fills. kernel/snapshot_memory.py bounds the chunks in work and the packs in flight.
+A slow store does not delay the snapshot (vault/uploads.py). pace.py limits its rate.
 
 Where it can, the server sends only the blocks that changed since an earlier snapshot (parent.py). The manifest
 names every chunk of the database all the same (changed_blocks.py), so it does not depend on that snapshot.
@@ -40,8 +40,10 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.malloc import return_free_pages
 from threefold.kernel.postgres_versions import require_known
 from threefold.kernel.progress import Progress
+from threefold.kernel.snapshot_memory import PACKS_IN_FLIGHT
 from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted
 from threefold.postgres.replication.messages import (
     ArchiveData,
@@ -96,6 +98,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     dsn: str = "",
     allow_damaged_pages: bool = False,
     pace: Pace | None = None,
+    max_memory: int | None = None,
 ) -> SnapshotInfo:
     """Take a base backup from the server at ``link``, store it in the vault, and return what was stored.
 
@@ -104,6 +107,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     - ``server`` asks the primary for what a base backup does not contain (server_record.py).
     - Without ``incremental``, the whole database is read.
     - ``dsn`` names the server that is read, which is asked for its tablespaces and the names of damaged tables.
+    - ``max_memory`` limits the memory of the process, in bytes. A database that needs more is refused.
 
     Raises Unavailable if fewer than two stores accept the snapshot, or if something that it needs is being deleted or
     cannot be checked. Raises Damaged if the received data differs from what the server sent. Raises Refused if the
@@ -123,8 +127,8 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     known = await _reusable_chunks(vault)
     parent = await choose_parent(link.show, identity, vault, known, incremental) if incremental else _FULL_ON_REQUEST
     await refuse_omitted_tablespaces(dsn, major, progress)
-    async with Uploads(vault.stores, clock) as uploads:
-        with Intake(vault, known, uploads, pace) as intake:
+    async with Uploads(vault.stores, clock, in_memory=PACKS_IN_FLIGHT) as uploads:
+        with Intake(vault, known, uploads, pace, max_memory) as intake:
             backup = await _start(link, f"threefold {snapshot}", parent, progress)
             ended = await backup.receive(intake, pace, progress)
             stopped = await link.now()  # every commit before the stop LSN has this time or an earlier one
@@ -137,6 +141,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
             progress.note("`threefold status` will not show the damaged pages: too few stores answer")
         progress.step("snapshot-settle", "waiting for the copies and for the WAL that belongs to them", unit="objects")
         await pace.finish(uploads)
+    return_free_pages()  # the manifest consists of small objects, which cannot reuse the buffers
     if damaged and not allow_damaged_pages:
         raise Refused(f"no snapshot was stored, because {found.text}", hint=found.hint)
 
@@ -222,6 +227,7 @@ class _Backup:
             progress.step("snapshot", "copying the changes into the vault")
         else:
             total = sum(space.size_kib or 0 for space in self.started.tablespaces) * 1024
+            intake.expect(total)
             progress.step("snapshot", "copying the database into the vault", total=total or None)
         ended = await self._read(intake, pace, progress)
         if ended is None:

@@ -223,7 +223,7 @@ class Codec:
                 raise Damaged("a seal has bytes after its header")
             return LogObject(header, b"", body, sha256(body).digest())
         head = body[: _HEADER.size]
-        compressed = self._sealer(head).open(body[HEADER_BYTES:], nonce=_NONCE, header=head)
+        compressed = self._sealer(head).open(memoryview(body)[HEADER_BYTES:], nonce=_NONCE, header=head)
         try:
             payload = self._unpack(header, head[_VERSION_OFFSET], compressed)
         except zstandard.ZstdError as error:

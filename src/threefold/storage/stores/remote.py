@@ -39,6 +39,7 @@ from threefold.storage.room import Room
 from threefold.storage.stores.failures import Failure, failure_of
 from threefold.storage.stores.frame_stream import FrameStream
 from threefold.storage.stores.http_pool import NO_LENGTH
+from threefold.storage.stores.read_turns import ReadTurns
 from threefold.storage.stores.s3_bulk import S3BulkCreates
 from threefold.storage.stores.s3_direct import DirectS3
 from threefold.storage.stores.s3_lock import S3Locks
@@ -129,6 +130,7 @@ class RemoteStore:
         self._bulk_timeout = bulk_timeout
         self._clock = clock
         self._page = _PAGE_AZURE if isinstance(clients.client, AzureStore) else _PAGE
+        self._reads = ReadTurns()
         self._use(clients)
 
     def _use(self, clients: Clients) -> None:
@@ -261,6 +263,11 @@ class RemoteStore:
                 return whole
             if not self._falls_back(whole):
                 return ABSENT if whole.absent else self._unknown(whole)
+        async with self._reads.turn():
+            return await self._get(key, start, length)
+
+    async def _get(self, key: str, start: int, length: int | None) -> bytes | Gone | Unknown:
+        """Read with obstore. The arguments and the answers are those of `read`."""
         # HTTP has no empty range. So for length 0 one byte is read, to find out whether the object exists.
         end = None if length is None else start + max(length, 1)
         wanted: Any = {"range": (start, end)} if end else {"range": {"offset": start}} if start else None

@@ -25,6 +25,7 @@ import threading
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 from functools import lru_cache, partial
+from io import BytesIO
 from typing import Final, NamedTuple
 
 import zstandard
@@ -110,7 +111,8 @@ class PackBuilder:
         """Begin an empty pack with the id ``pack``, and derive the key that encrypts its chunks."""
         self.pack = pack
         self._sealer = _sealer(keyring, pack)
-        self._parts: list[bytes] = [_HEADER]
+        self._body = BytesIO()  # unlike a list of parts, it gives its bytes without a second copy
+        self._body.write(_HEADER)
         self._records: list[bytes] = []
         self.size = len(_HEADER)
 
@@ -129,15 +131,15 @@ class PackBuilder:
         sealed = self._sealer.seal(compressed, nonce=_nonce(self.size), header=name)
         place = ChunkLocation(self.pack, self.size, len(sealed), plain_bytes)
         self._records.append(_RECORD.pack(name, place.offset, place.stored, place.size))
-        self._parts.append(sealed)
+        self._body.write(sealed)
         self.size += len(sealed)
         return place
 
     def finish(self) -> bytes:
         """Complete the pack and return its bytes. No chunk can be added afterwards."""
         index = self._sealer.seal(b"".join(self._records), nonce=_nonce(self.size), header=_TRAILER_MAGIC)
-        self._parts += [index, _TRAILER.pack(_TRAILER_MAGIC, self.size, 0)]
-        return b"".join(self._parts)
+        self._body.write(index + _TRAILER.pack(_TRAILER_MAGIC, self.size, 0))
+        return self._body.getvalue()
 
 
 class PackOpener:

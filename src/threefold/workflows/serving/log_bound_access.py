@@ -7,19 +7,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-import psutil
-
 from threefold.assembly.bootstrap.components import Components, active_site_reader
 from threefold.engine.protect.snapshot_process import run_snapshot, snapshot_is_running
-from threefold.engine.recover.settings.machine import memory_bytes
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.memory import room_in_limits
+from threefold.kernel.snapshot_memory import USUAL_BYTES
 from threefold.kernel.words import size
 from threefold.operations.drill.reports.stored import StoredReports
 from threefold.operations.recovery_time.estimate import Rates
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
 
-_SNAPSHOT_MEMORY_BYTES: Final = 400 * 10**6
+_UNLIMITED_BYTES: Final = USUAL_BYTES + 100 * 10**6  # with the lists of a database of about 80 GB
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +47,7 @@ class SnapshotAccess:
 
         In a container, a snapshot that exceeds the memory limit can end the DRaaS server too, and commits would wait.
         """
-        if (room := memory_bytes() - psutil.Process().memory_info().rss) < _SNAPSHOT_MEMORY_BYTES:
-            return (
-                f"it needs {size(_SNAPSHOT_MEMORY_BYTES)} of memory, and the server's limit leaves {size(max(room, 0))}"
-            )
+        needed = self.parts.settings.snapshot.max_memory or _UNLIMITED_BYTES
+        if (room := room_in_limits()) < needed:
+            return f"it needs {size(needed)} of memory, and the server's limit leaves {size(room)}"
         return await run_snapshot(self.command)

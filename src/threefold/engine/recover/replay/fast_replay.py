@@ -14,10 +14,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-import psutil
-
-from threefold.engine.recover.settings.machine import memory_bytes
 from threefold.engine.recover.snapshot.file_writer import sync_paths
+from threefold.kernel.memory import free_memory_bytes
 
 LONG_LOG_BYTES: Final = 64 * 2**20  # for a shorter log, the restart would cost more than the settings save
 _MB: Final = 2**20
@@ -46,7 +44,7 @@ def replay_settings(data_bytes: int | None, chosen: Mapping[str, str], *, restar
     """
     settings = _FASTER | ({} if restartpoints else _NO_RESTARTPOINTS)
     if data_bytes is not None:
-        free = min(memory_bytes(), int(psutil.virtual_memory().available))
+        free = free_memory_bytes()
         settings["shared_buffers"] = f"{max(min(data_bytes, free // _MEMORY_SHARE), _MIN_BUFFERS_BYTES) // _MB}MB"
     kept = {name.lower() for name in chosen}
     return {name: value for name, value in settings.items() if name not in kept} | _REQUIRED

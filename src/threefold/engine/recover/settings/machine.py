@@ -16,7 +16,6 @@ from threefold.postgres.binaries import Account, Binaries
 
 _HUGE_PAGES: Final = Path("/sys/kernel/mm/hugepages")
 _MEMINFO: Final = Path("/proc/meminfo")
-_CGROUP_LIMITS: Final = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
 
 
 def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> MachineChecks:
@@ -70,17 +69,6 @@ def usable_for_sockets(folder: str, port: int, account: Account) -> bool:
     except (OSError, ValueError):
         pass
     return Path(folder).is_dir() and _has_permission(account, "-w", folder)
-
-
-def memory_bytes() -> int:
-    """Return the total memory of the machine, or the limit of the container if that is lower."""
-    found = [int(psutil.virtual_memory().total)]
-    for path in _CGROUP_LIMITS:
-        try:
-            found.append(int(path.read_text()))
-        except (OSError, ValueError):
-            continue
-    return min(found)
 
 
 def free_huge_bytes(page_size: str = "0") -> int:

@@ -35,10 +35,10 @@ from threefold.engine.recover.settings.machine import (
     existing_files,
     free_huge_bytes,
     inspect_machine,
-    memory_bytes,
     usable_for_sockets,
 )
 from threefold.kernel.errors import BadInput, Damaged
+from threefold.kernel.memory import memory_bytes
 from threefold.kernel.progress import Progress
 from threefold.kernel.sql_text import setting_list
 from threefold.postgres.server.accepted_settings import rejected_settings
