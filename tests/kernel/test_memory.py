@@ -1,0 +1,60 @@
+"""Processes know how much memory they may have, and return what they no longer need."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from threefold.kernel.cores import compute_threads
+from threefold.kernel.memory import free_memory_bytes, memory_bytes
+
+_BURST = """
+import time, psutil
+from threefold.kernel import malloc
+malloc._QUIET_INTERVAL_S = 0.05
+malloc.return_large_blocks()
+blocks = [b"x" * 100_000 for _ in range(500)]
+before = psutil.Process().memory_info().rss
+del blocks[:-1]  # the last block keeps the heap from shrinking
+while psutil.Process().memory_info().rss > before - 40e6:
+    time.sleep(0.05)
+"""
+_LEAN = """
+import sys
+from threefold.assembly import telemetry
+from threefold.kernel import http_client
+telemetry.configure()
+http_client._load()
+assert {"structlog", "httpx"} <= sys.modules.keys()
+assert not {"pygments", "click", "rich.pretty"} & sys.modules.keys()
+import rich.pretty
+"""
+
+
+@pytest.mark.parametrize(
+    ("groups", "files"),
+    [
+        ("0::/", {"memory.max": 9000, "memory.stat": "anon 3000\nfile 5000\nshmem 1000"}),
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.high": 9000, "a/memory.stat": "anon 4000"}),
+        ("4:memory:/docker/x", {"memory/memory.limit_in_bytes": 9000, "memory/memory.stat": "rss 1\ntotal_rss 4000"}),
+    ],
+    ids=["container", "slice", "version 1"],
+)
+def test_the_limit_of_a_cgroup_counts_without_its_cached_files(groups, files, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(64))
+    for name, text in {"proc/self/cgroup": groups, **{f"sys/fs/cgroup/{k}": v for k, v in files.items()}}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert (memory_bytes(tmp_path), free_memory_bytes(tmp_path), compute_threads(tmp_path)) == (9000, 5000, 2)
+
+
+def test_a_quiet_process_returns_what_a_burst_has_freed() -> None:
+    subprocess.run([sys.executable, "-c", _BURST], check=True, timeout=60)
+
+
+def test_the_log_and_the_http_client_load_no_unused_libraries() -> None:
+    subprocess.run([sys.executable, "-c", _LEAN], check=True)
