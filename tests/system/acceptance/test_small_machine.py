@@ -10,7 +10,6 @@ from threefold.kernel.snapshot_memory import MIN_LIMIT_BYTES
 
 
 @pytest.mark.extra
-@pytest.mark.timeout(1800)
 def test_a_whole_life_fits_into_1_gb() -> None:
     try:
         peaks = run_life(machine_mb=1000, database_mb=300, rest_s=30)

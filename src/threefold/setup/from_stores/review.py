@@ -34,7 +34,7 @@ HARMLESS: Final = {
     "files": "name path exclude follow database wait scan standby on_failover owners",
     "recovery": "site",
     "failover": "stall process_gone site_gone overdue strict without_quorum spool_max_mib",
-    "snapshot": "rate read_rate commits_first max_replay",
+    "snapshot": "rate read_rate commits_first max_memory max_replay",
     "retention": "pitr daily weekly monthly yearly grace repack_below repack_least_mib repack_most_mib",
     "locks": "period mode",
     "cost": "setup_hours hour_of_work years disasters_per_year store_lost_per_year hour_of_downtime lost_change "
