@@ -32,8 +32,8 @@ _COMMAND: Final = (
 )
 _INVITATION: Final = r"(?:^ *|[:;] |  |&& |\b(?:[Rr]un|[Ss]ee|[Uu]se|[Tt]ry|[Tt]hen|(?:[Ss]|[Rr]es)tart|with|or) )"
 _BEFORE_COMMAND: Final = rf"(?:{_INVITATION}|[`(]|\[[a-z /]+\] ?|^ *(?:\d+\.|[-→]) )$"
-# Text that is not for this shell: a line of Patroni's settings or of a Containerfile, and a command in a container.
-_ELSEWHERE: Final = r"pre_promote: $|\bRUN |\b(?:docker|podman|kubectl) [^`;,]*$"
+# Text that is not for this shell: a line of a unit, of settings or of a Containerfile, and a command in a container.
+_ELSEWHERE: Final = r"^Exec\w+=|^# |pre_promote: $|\bRUN |\b(?:docker|podman|kubectl) [^`;,]*$"
 # Without arguments, these usually name a process or an earlier step.
 _NAMES: Final = (
     r"up|init|protect|guard|standby|sentinel|recover|service install|(?:files|source) run|\w+ (?:serve|watch)"
@@ -41,9 +41,9 @@ _NAMES: Final = (
 _NEEDS_ROOT: Final = (
     r"systemctl (?:start|stop|restart|reload|enable|disable|edit|unmask|daemon-reload)\b(?! failed)|journalctl -"
     r"|(?:apt|apt-get|dnf|zypper) (?:install|update|remove)\b|chown |pg_(?:ctl|drop|create|upgrade)cluster [\d-]"
-    r"|locale-gen\b|/usr/share/postgresql-common/pgdg/"
+    r"|locale-gen\b|sysctl -w|loginctl |/usr/share/postgresql-common/pgdg/"
 )
-_USES_FILES: Final = r"chmod [0-7ugoa]|mv [-/']|rm [-/']|mkdir [-/']|ls -l"
+_USES_FILES: Final = r"chmod [0-7ugoa]|mv [-/']|rm [-/']|mkdir [-/']|ls -l|kill -|head -1 "
 
 
 @dataclass(frozen=True, slots=True)

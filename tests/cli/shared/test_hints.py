@@ -50,6 +50,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
         ("threefold down /x; threefold up --recover", "sudo threefold down /x; sudo threefold up dr --recover"),
         ("then start `threefold up`", "then start `sudo threefold up dr`"),
         ("run `threefold service install`", "run `sudo threefold service install dr`"),
+        ("stop it:  kill -INT $(head -1 /x)", "stop it:  sudo kill -INT $(sudo head -1 /x)"),
         ("see journalctl -u x", "see sudo journalctl -u x"),
         ("chown a: /x && chmod o+x /y", "sudo chown a: /x && sudo chmod o+x /y"),
         ("apt-get install a && echo b >> /etc/c", "sudo apt-get install a && echo b | sudo tee -a /etc/c"),
@@ -70,6 +71,8 @@ def test_a_command_is_completed_once(written: str, typed: str) -> None:
         "docker compose run threefold status",
         "RUN apt-get update && apt-get install x",
         "see threefold status --help",
+        "ExecStop=/bin/sh -c 'sleep 1; systemctl stop x'",
+        "# Change it with `systemctl edit`.",
         "systemctl start failed: no such unit",
     ],
 )

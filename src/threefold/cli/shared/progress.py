@@ -25,6 +25,7 @@ from rich.progress import (
 from rich.progress import Progress as Bars
 from rich.text import Text
 
+from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.clock import Clock, SystemClock
 
@@ -65,7 +66,7 @@ class BarProgress:
 
     def note(self, text: str) -> None:
         if self._is_news(text):
-            self._console.print(wrap(f"  {text}", self._console.width), markup=False, soft_wrap=True)
+            self._console.print(wrap(f"  {for_shell(text)}", self._console.width), markup=False, soft_wrap=True)
 
     def close(self, *, failed: bool = False) -> None:
         """Complete the bar of the current step or mark it as failed, and leave its line on the screen."""

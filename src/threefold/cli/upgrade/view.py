@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from rich.console import RenderableType
+from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
@@ -56,7 +57,7 @@ def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -
     if held := _held_back(seen.processes):
         yield Text.assemble(("Held back: ", "yellow"), ", ".join(held))
     if own:
-        yield _steps(own, first=1)
+        yield from _steps(own, first=1)
         yield "For a process that is retired: threefold upgrade forget PROCESS"
     else:
         yield "[green]Every process has this version.[/]"
@@ -67,11 +68,11 @@ def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -
         yield "Remaining steps:"
     else:
         yield f"To upgrade to {to_major}:" if to_major else "For a minor upgrade (for a major one, add --to MAJOR):"
-    yield _steps(postgresql_steps(seen, to_major), first=len(own) + 1)
+    yield from _steps(postgresql_steps(seen, to_major), first=len(own) + 1)
     if by_dump := dump_steps(seen, to_major):
         yield ""
         yield "With dump and restore in place of pg_upgrade, as pg_upgradecluster does it:"
-        yield _steps(by_dump, first=1)
+        yield from _steps(by_dump, first=1)
 
 
 def _processes(processes: Sequence[KnownProcess]) -> Table:
@@ -98,12 +99,13 @@ def _postgresql(seen: Situation, programs: Mapping[int, str | None]) -> Table:
     return rows
 
 
-def _steps(steps: Sequence[UpgradeStep], *, first: int) -> Table:
-    rows = facts_table()
+def _steps(steps: Sequence[UpgradeStep], *, first: int) -> Iterator[RenderableType]:
+    """Number the steps. Their commands stand outside the table, which would break a long one."""
     for number, step in enumerate(steps, first):
-        lines = ((f"\n  {line}", "cyan") for line in (step.command, *step.settings) if line)
-        rows.add_row(f"{number:>2}.", Text.assemble(step.text, *lines))
-    return rows
+        row = facts_table()
+        row.add_row(f"{number:>2}.", Text(step.text))
+        yield row
+        yield from (f"       [cyan]{escape(line)}[/]" for line in (step.command, *step.settings) if line)
 
 
 def _time(text: str) -> str:

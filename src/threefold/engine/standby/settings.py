@@ -161,7 +161,7 @@ def choose_action(found: FolderState, *, rebuild: bool) -> FolderAction:
     if found.running is not None and not found.ours:
         raise Refused(
             f"PostgreSQL is running in {found.path}, process {found.running}: it cannot be rebuilt",
-            hint=f"stop it first: pg_ctl stop -D {found.path}",
+            hint=f"stop its service first, or without one: kill -INT {found.running}",
         )
     return FolderAction.REBUILD
 

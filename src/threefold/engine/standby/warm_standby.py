@@ -95,7 +95,7 @@ class Standby:
         if found.running is not None:
             raise Refused(
                 f"PostgreSQL is running in {self.data_dir}, process {found.running}: it cannot be made a standby",
-                hint=f"stop it first: pg_ctl stop -D {self.data_dir}",
+                hint=f"stop its service first, or without one: kill -INT {found.running}",
             )
         control = await read_control(self.server.binaries, self.data_dir)
         log = await self._deps.log()

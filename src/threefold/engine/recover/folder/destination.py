@@ -409,8 +409,7 @@ def refuse_running(data_dir: Path) -> None:
     if running := postmaster_of(data_dir):
         raise Refused(
             f"PostgreSQL is running in {data_dir}, process {running.pid}",
-            hint=f"stop it: pg_ctl stop -D {data_dir}; or, if an interrupted recovery has left it: "
-            f"kill -INT {running.pid}",
+            hint=f"stop its service; without one, as after an interrupted recovery: kill -INT {running.pid}",
         )
 
 
