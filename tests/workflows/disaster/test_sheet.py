@@ -153,6 +153,14 @@ def test_only_what_the_steps_depend_on_outdates_it(tmp_path: Path, store, tables
     assert changes(printed, essentials_of(_settings(tmp_path, SFTP | store, **tables), ServerFacts(major))) == changed
 
 
+def test_the_first_start_of_an_own_database_outdates_nothing(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("THREEFOLD_IMAGE", "1")
+    settings = _settings(tmp_path, system={"name": "crm", "dsn": "host=127.0.0.1", "data_dir": "primary"})
+    running = replace(SERVER, record=ServerRecord(str(tmp_path / "primary")))
+    assert changes(essentials_of(settings, SERVER), essentials_of(settings, running)) == []
+    assert changes(essentials_of(settings, ServerFacts()), essentials_of(settings, running)) == ["PostgreSQL's version"]
+
+
 async def test_the_note_stays_until_the_user_asks_for_a_new_sheet(tmp_path: Path) -> None:
     moved = _settings(tmp_path, {"url": "s3://other"})
     context = Mock(present_settings=moved, primary=Mock(side_effect=Unavailable("no answer")))

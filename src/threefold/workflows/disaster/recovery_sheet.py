@@ -21,7 +21,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
 from threefold.workflows.disaster.stored_settings import read_newest
-from threefold.workflows.sheet.machine import compose_up, in_image, needs_of, port_of
+from threefold.workflows.sheet.machine import compose_up, in_image, needs_of, port_of, runs_own_database
 from threefold.workflows.sheet.page import Sheet, title_of, to_html
 from threefold.workflows.sheet.printed import file_sets, read_printed, record_printed
 from threefold.workflows.sheet.release import release_steps
@@ -38,6 +38,7 @@ from threefold.workflows.sheet.stores import (
 SHEET: Final = Path("recovery-sheet.html")
 IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _COMPOSE_RUN: Final = "docker compose run --rm --no-deps"
+_CONTINUED: Final = " \\\n  "
 
 
 async def facts_of_primary(dsn: str) -> ServerFacts | None:
@@ -85,12 +86,18 @@ def sheet_of(settings: Settings, facts: ServerFacts, now: datetime) -> Sheet:
         needs=(*needs_of(settings, facts), *certificate_needs(settings)),
         commands=(
             _first_command(settings),
-            *(each.replace(" --start ", " \\\n  --start ") for each in later_commands(settings, "dr", facts)),
+            *map(_on_two_lines, later_commands(settings, "dr", facts)),
         ),
         has_locks=bool(settings.locked_stores),
         postgresql=facts.major or None,
         release=release_steps(settings, facts),
     )
+
+
+def _on_two_lines(command: str) -> str:
+    """Break the command of `recover`, which the printer would break inside an option."""
+    option = "--into" if in_image() else "--start"
+    return command.replace(f" {option} ", f"{_CONTINUED}{option} ")
 
 
 def _first_command(settings: Settings) -> str:
@@ -103,13 +110,16 @@ def _first_command(settings: Settings) -> str:
             file = f"/{file}"
             volumes.append(f'--volume "$PWD{file}:{file}"')
         options.append(f"--store {shlex.quote(argument_of(settings, store, file))}")
-    words = [_COMPOSE_RUN, *volumes, "threefold-recover init /etc/threefold"] if in_image() else ["threefold init dr"]
-    return " ".join([*words, " \\\n  ".join(options)])
+    if not in_image():
+        return f"threefold init dr {_CONTINUED.join(options)}"
+    return _CONTINUED.join(
+        [_COMPOSE_RUN, *volumes, f"threefold-recover init /etc/threefold {_CONTINUED.join(options)}"]
+    )
 
 
 def later_commands(settings: Settings, folder: str, facts: ServerFacts, *options: str) -> list[str]:
     """The commands that follow `init --from-stores` for this folder. ``options``: further ones of `recover`."""
-    if settings.system.data_dir == Path("primary") and all(disk_of(settings, each) for each in settings.store):
+    if runs_own_database(settings) and all(disk_of(settings, each) for each in settings.store):
         return [shlex.join(["threefold", "up", folder, "--recover"])]
     if in_image():
         recover = ["recover", "--into", facts.folder_in_container, "--production", "--for-other-machine", *options]

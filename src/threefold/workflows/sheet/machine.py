@@ -30,8 +30,18 @@ _KEY_FILES: Final = Need(
 
 
 def in_image() -> bool:
-    """Decide whether this process runs in Threefold's image, where the database is a container of its own."""
+    """Decide whether this process runs in Threefold's image."""
     return installation_kind() is Kind.IMAGE
+
+
+def runs_own_database(settings: Settings) -> bool:
+    """Decide whether `threefold up` runs the database itself, as for the included CRM."""
+    return str(settings.system.data_dir) == "primary"
+
+
+def has_database_service(settings: Settings) -> bool:
+    """Decide whether the database is another service of a compose file."""
+    return in_image() and not runs_own_database(settings)
 
 
 def port_of(settings: Settings) -> str:
@@ -87,7 +97,6 @@ def _of_compose(settings: Settings, facts: ServerFacts) -> list[Need]:
     service = database_service(settings)
     needs = [
         Need("Docker Compose, the application's compose file and its .env. Start no service yet"),
-        Need(f"For the database's service `{service}`, the image that it had: {facts.needs[0].what}"),
         Need(
             f"Threefold's image. Keep a copy of the source of Threefold {version()} or newer away from this site. "
             f"In its folder: `{build_command(facts)}`"
@@ -96,8 +105,12 @@ def _of_compose(settings: Settings, facts: ServerFacts) -> list[Need]:
     if modules := module_needs(facts.record, facts.major):
         names = "; ".join(each.what for each in modules)
         needs.append(Need(f"For drills, BASE must be an image of Debian 12 (bookworm) that also has {names}"))
-    needs.append(_data_volume(service, facts))
-    needs.append(Need(f"In the service `threefold`: `--admin {facts.superuser}`, with its password in PGPASSWORD"))
+    if has_database_service(settings):
+        needs += [
+            Need(f"For the database's service `{service}`, the image that it had: {facts.needs[0].what}"),
+            _data_volume(service, facts),
+            Need(f"In the service `threefold`: `--admin {facts.superuser}`, with its password in PGPASSWORD"),
+        ]
     if any(store.private_key or (store.secret and store.url.startswith("gs:")) for store in settings.store):
         needs.append(_KEY_FILES)
     return needs

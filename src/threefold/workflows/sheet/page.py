@@ -33,7 +33,7 @@ th, td { padding: .3rem .5rem .3rem 0; text-align: left; vertical-align: bottom;
 th { font-size: .85rem; }
 td.blank { height: 2.6rem; border-bottom: 1px solid #1b2430; }
 @page { margin: 12mm; }
-@media print { html { font-size: 8.5pt; } body { max-width: none; padding: 0; } }
+@media print { html { font-size: 8.5pt; } body { line-height: 1.25; max-width: none; padding: 0; } }
 """
 _STEPS: Final = {
     "init": "Get the settings from the stores. It asks for each store's key, and for the passphrase. Two stores are "
@@ -114,7 +114,7 @@ def to_html(sheet: Sheet) -> str:
 </head>
 <body>
 <header><h1>{title}</h1>
-<p>Threefold protects {_contents(sheet)} Print this page, and keep it away from the site. It has no secret.
+<p>Threefold protects {_contents(sheet)} Print this sheet, and keep it away from the site. It has no secret.
 Written on {sheet.date}.</p></header>
 {"" if sheet.postgresql else _INCOMPLETE}<h2>1. Fetch the passphrase and the keys of two stores</h2>
 <table>

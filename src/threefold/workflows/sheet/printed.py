@@ -19,7 +19,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.errors import ThreefoldError
-from threefold.workflows.sheet.machine import database_service, in_image
+from threefold.workflows.sheet.machine import database_service, has_database_service
 from threefold.workflows.sheet.release import other_standbys
 from threefold.workflows.sheet.server import ServerFacts
 from threefold.workflows.sheet.stores import argument_of, certificates_of, checksum, login_of, stores_on_sheet
@@ -64,7 +64,7 @@ def _of_server(settings: Settings, facts: ServerFacts) -> Iterator[tuple[str, st
     yield _VERSION, str(facts.major)
     # The members of a cluster change with each fail-over.
     yield "the way to free commits", str(facts.manager or sorted(other_standbys(facts)))
-    if in_image():
+    if has_database_service(settings):
         yield "the database's folder", facts.folder_in_container
         yield "the database's service", database_service(settings)
 

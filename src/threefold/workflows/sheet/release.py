@@ -10,7 +10,13 @@ from threefold.engine.health.active_site import slot_name
 from threefold.engine.health.commit_rules import all_required, listed_standbys
 from threefold.engine.health.manager import Tool, is_ours
 from threefold.engine.health.manager_advice import NAMES
-from threefold.workflows.sheet.machine import database_service, host_of, in_image, port_of
+from threefold.workflows.sheet.machine import (
+    database_service,
+    has_database_service,
+    host_of,
+    port_of,
+    runs_own_database,
+)
 from threefold.workflows.sheet.page import Step
 from threefold.workflows.sheet.server import ServerFacts
 
@@ -49,8 +55,8 @@ def _psql(settings: Settings, facts: ServerFacts) -> str:
     """Return the command that opens a superuser's session."""
     port = [] if port_of(settings) == "5432" else ["-p", port_of(settings)]
     login = [*port, "-U", facts.superuser, "postgres"]
-    if in_image():
+    if has_database_service(settings):
         return shlex.join(["docker", "compose", "exec", database_service(settings), "psql", *login])
-    if facts.superuser == "postgres" and str(settings.system.data_dir) != "primary":
+    if facts.superuser == "postgres" and not runs_own_database(settings):
         return shlex.join(["sudo", "-u", "postgres", "psql", *port])
     return shlex.join(["psql", "-h", host_of(settings) or "localhost", *login])
