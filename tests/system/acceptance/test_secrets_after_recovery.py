@@ -68,6 +68,5 @@ async def test_up_asks_for_what_is_missing_and_a_fault_then_reaches_the_phone(pl
                     phone.refusals = 1
                     second.kill()
                     await until(lambda: "S2" in str(phone.messages), "an alert, after a retry")
-                    print(phone.messages)
             finally:
                 recovered.kill()

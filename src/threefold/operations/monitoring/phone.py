@@ -37,8 +37,9 @@ class Phone:
         """Block until the service has accepted the message. Raises Unavailable."""
         self.try_connection()  # it names the cause, and a retry during an outage then starts no process
         order = {"address": asdict(self.address), **notification_of(message)}
-        try:
-            sender = start_child(python_command(_SENDER, flags=["-P"]), stdin=PIPE, stdout=PIPE, stderr=DEVNULL)
+        command = python_command(_SENDER, flags=["-P"])
+        try:  # in a session of its own, so that the signal which stops this server does not cut a message off
+            sender = start_child(command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, start_new_session=True)
         except OSError as error:
             raise Unavailable(f"cannot start the sender: {error.strerror}") from None
         with sender:
