@@ -18,7 +18,7 @@ from typing import Final
 # tests/cli/shared/test_hints.py compares these four with the command line's definition.
 _TAKES_SETTINGS: Final = (
     "console|check|protect|guard|status|snapshot|prune|cost|sentinel|list|failover|failback|catch-up|standby|recover"
-    "|verify|eject|alerts test|service install-database"
+    "|verify|eject|alerts (?:test|set)|service install-database"
     "|(?:files|drill|upgrade|source|keys|store|crm|plan|calls|records) [a-z][a-z-]+"
 )
 _TAKES_FOLDER: Final = "up|down"
