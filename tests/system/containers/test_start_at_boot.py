@@ -64,7 +64,8 @@ class Host(Debian):
 
     def check_apt_restarts(self, unit: str, folder: str) -> None:
         before = self.pid(unit)
-        self.run("rm -f /usr/sbin/policy-rc.d; apt-get install -y --reinstall postgresql-15")
+        # The image lacks systemd-sysv, and without its link, packages start no service.
+        self.run("ln -sf /lib/systemd/systemd /sbin/init; apt-get install -y --reinstall postgresql-15")
         self.wait_until_replaced(unit, before)
         self.check_runs(unit, folder)
 
