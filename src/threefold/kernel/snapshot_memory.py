@@ -20,8 +20,8 @@ USUAL_BYTES: Final = 140 * _MB  # without a limit, and without the lists
 PACKS_IN_FLIGHT: Final = 4
 
 _PROGRAM_BYTES: Final = 80 * _MB  # Python, the libraries and the connections
-_BYTES_PER_CHUNK: Final = 600
-_BYTES_PER_FILE: Final = 2000
+_BYTES_PER_CHUNK: Final = 850  # at the peak, while the manifest is encoded
+_BYTES_PER_FILE: Final = 2200
 _MIN_BUFFER_BYTES: Final = 30 * _MB
 _CHUNKS_SHARE: Final = 0.35  # of the buffers, at most; the packs get the rest
 _BYTES_AT_WORK: Final = 5 * _MIB // 2  # a chunk, its compressed form, and a thread's compressor

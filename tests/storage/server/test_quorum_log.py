@@ -88,6 +88,15 @@ async def test_stale_listings_hide_no_part_of_the_log(stores: Stores, monkeypatc
     assert await _read(stores) == wal, "the reader lacks settled WAL"
 
 
+async def test_an_extent_without_wal_has_the_same_positions(stores: Stores) -> None:
+    await _write_epoch(stores, SEGMENT + 700)
+    await _write_epoch(stores, 700)
+    whole = await read_extent(stores, KEYRING, CLOCK)
+    lean = await read_extent(stores, KEYRING, CLOCK, without_wal=True)
+    assert (lean.pieces(), lean.found.segment) == (whole.pieces(), whole.found.segment)
+    assert {each.payload + each.body for each in lean.found.recent if each.header.slot} == {b""}
+
+
 async def test_a_changed_segment_is_never_returned(stores: Stores) -> None:
     """Each copy is overwritten through its server, so that the server's own checksum is valid."""
     wal = await _write_epoch(stores, 2 * SEGMENT + 700)

@@ -70,7 +70,7 @@ async def snapshot_log(
 
     Raises like `read_extent`, and Refused if the backup needs WAL from before this part of the log.
     """
-    extent = await read_extent(stores, keyring, clock)
+    extent = await read_extent(stores, keyring, clock, without_wal=True)
     if start < extent.start:
         raise Refused(
             f"the snapshot cannot be recovered: it needs WAL from {start} on, and this part of the log begins at "

@@ -15,6 +15,7 @@ from threefold.engine.snapshot.pace import Pace
 from threefold.engine.snapshot.tar import MemberEnd, MemberKind, TarMember
 from threefold.kernel.cores import compute_threads
 from threefold.kernel.errors import Damaged
+from threefold.kernel.malloc import return_free_pages
 from threefold.kernel.snapshot_memory import Buffers, buffers_within
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
@@ -69,10 +70,10 @@ class Intake:
         self._chunker = Chunker()
         self._at_work: deque[tuple[FileDraft, int, asyncio.Future[tuple[bytes, bytes | None]]]] = deque()
         self._pack = self._new_pack()
-        self._threads = ThreadPoolExecutor(_THREADS, "chunks")
         self._max_memory = max_memory
         self._expected_chunks = 0
         self._buffers = self._fitting_buffers()
+        self._threads = ThreadPoolExecutor(min(_THREADS, self._buffers.chunks_at_work), "chunks")
 
     def __enter__(self) -> Self:
         return self
@@ -165,3 +166,5 @@ class Intake:
             return
         pack, self._pack = self._pack, self._new_pack()
         await self._pace.put(self._uploads, packs.pack_key(pack.pack), pack.finish())
+        if self._max_memory is not None:
+            return_free_pages()  # small packs leave gaps in the heap

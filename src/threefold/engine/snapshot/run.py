@@ -223,7 +223,8 @@ class _Backup:
 
         Raises Unavailable if the server ends the backup early, and Damaged if its timeline has changed meanwhile.
         """
-        if self._changes:
+        if isinstance(self.parent, Parent):
+            intake.expect(self.parent.summary.size)
             progress.step("snapshot", "copying the changes into the vault")
         else:
             total = sum(space.size_kib or 0 for space in self.started.tablespaces) * 1024

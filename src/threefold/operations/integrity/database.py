@@ -39,7 +39,9 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
     catalogue = await vault.catalogue()  # first, so that an intact log reaches the end of each of these snapshots
     summaries = catalogue.summaries
     try:
-        extent = await read_extent(vault.stores, vault.keyring, vault.clock, hurried=True, checks_end=True)
+        extent = await read_extent(
+            vault.stores, vault.keyring, vault.clock, hurried=True, checks_end=True, without_wal=True
+        )
     except UnknownMasterKey:
         raise
     except NotFound:
@@ -188,7 +190,7 @@ class _Search:
             vault = self._vault
             try:
                 self._extents[part] = await read_extent(
-                    vault.stores, vault.keyring, vault.clock, hurried=True, part=part
+                    vault.stores, vault.keyring, vault.clock, hurried=True, part=part, without_wal=True
                 )
             except UnknownMasterKey:
                 raise

@@ -124,6 +124,7 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     cache: EntryCache | None = None,
     checks_end: bool = False,
     one_copy: bool = False,
+    without_wal: bool = False,
 ) -> Extent:
     """Find out which WAL the stores hold: where a part of the log begins and ends, and on which timelines.
 
@@ -135,6 +136,7 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     - ``cache`` has the settled entries of earlier reads, which are not read again.
     - ``checks_end`` is as in `read_log`. It does not apply to a single store, whose log may end early.
     - With ``one_copy``, each entry crosses a full line only once. It is then in the tail, although it may be settled.
+    - ``without_wal`` saves memory for a caller that needs only positions. No WAL can be read with that extent.
 
     Raises NotFound only if there is no log or no such part, Damaged if the log cannot be read, BadInput for a wrong
     master key, Unavailable if too few stores answer, Refused if the stores have different logs.
@@ -151,7 +153,9 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     for sentence in notes:
         note(sentence)
     codec = Codec(keyring, found_format.log)
-    scope = Scope(members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True)
+    scope = Scope(
+        members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True, without_wal=without_wal
+    )
     while True:
         if cache is not None:
             incarnations = {name: statuses.members[name].incarnation for name in scope.stores}

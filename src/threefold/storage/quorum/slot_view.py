@@ -51,6 +51,7 @@ class Scope:
     - ``primary_resends`` says whether the primary will send its WAL again from the end of the log. If so, the log may
       end at a slot that is damaged on all stores that had it. A candidate sets this. If its primary then turns out to
       lack that WAL, a new part of the log begins, with a new snapshot (protect/continuity.py).
+    - With ``without_wal``, a walk verifies each entry, but keeps only its header, except in slot 0. It caches nothing.
     """
 
     stores: tuple[str, ...]
@@ -64,6 +65,7 @@ class Scope:
     thorough: bool = False
     own_end: tuple[int, int] | None = None
     primary_resends: bool = False
+    without_wal: bool = False
 
 
 @dataclass(slots=True)

@@ -30,6 +30,9 @@ from threefold.storage.quorum.slot_view import Scope, SlotView, confirm_vacant
 _STRIDE = 32
 _STRIDE_MAX = 128
 _STRIDE_BYTES = 8 * 2**20
+# A walk that saves memory reads fewer large entries at once. It still reads twice what a leader has in flight.
+_LEAN_STRIDE = 8
+_LEAN_STRIDE_BYTES = 8 * 2**20  # from each store
 # After cached entries the log usually ends, so the first read there is small.
 _STRIDE_AFTER_CACHE = 2
 # The number of bundles to read in parallel, initially and at most: a quiet database can write hundreds in a day.
@@ -61,6 +64,7 @@ class WalkedEntries:
     tail: list[LogObject] = field(default_factory=list)
     damaged: list[tuple[str, str]] = field(default_factory=list)
     slots: BundledSlots = field(default_factory=BundledSlots)
+    without_wal: bool = False
 
     def reached(self) -> tuple[int, int] | None:
         """Return the epoch and the slot of the last entry that was read, or None if none was read."""
@@ -83,6 +87,8 @@ class WalkedEntries:
                 )
             if header.timeline != before.header.timeline:
                 raise Refused(f"epoch {header.epoch} contains two timelines", hint="report this as a bug")
+        if self.without_wal and header.slot > 0:
+            entry = LogObject(header, b"", b"", entry.digest)
         self.recent.append(entry)
         if self.tail or not placed:
             self.tail.append(entry)
@@ -112,22 +118,22 @@ def take_finished_epochs(
         if following == 0:
             yield from _take_required_slots(scope, span, range(1), path)
             following = 1
-        stride = _STRIDE
+        stride = _LEAN_STRIDE if scope.without_wal else _STRIDE
         while following <= span.last_slot:
             following = yield from take_bundled(scope, span.epoch, following, span.last_slot, path)
             stop = min(bundle_end(scope, following), span.last_slot + 1)
             while following < stop:
                 slots = range(following, min(following + stride, stop))
                 views = yield from _take_required_slots(scope, span, slots, path)
-                following, stride = slots.stop, next_stride(stride, views)
+                following, stride = slots.stop, next_stride(scope, stride, views)
 
 
 def cache_settled(scope: Scope, segment: SegmentAt | None, path: WalkedEntries) -> None:
     """Keep the settled entries of a walk and the position of its newest segment for the next walk.
 
-    Nothing is kept if the scope has no cache, or if only one store was read.
+    Nothing is kept if the scope has no cache, or if only one store or no WAL was read.
     """
-    if scope.settled is not None and scope.decisive >= QUORUM:
+    if scope.settled is not None and scope.decisive >= QUORUM and not scope.without_wal:
         scope.settled.keep(path.recent[: len(path.recent) - len(path.tail)])
         if segment is not None:
             scope.settled.segment_hints[segment.timeline] = segment.start
@@ -212,15 +218,20 @@ def _take_before(slot: int, slots: range, views: Mapping[int, SlotView], path: W
 
 def first_stride(scope: Scope) -> int:
     """Return how many slots of the newest epoch to read in parallel at first."""
+    if scope.without_wal:
+        return _LEAN_STRIDE
     return _STRIDE if scope.settled is None else _STRIDE_AFTER_CACHE
 
 
-def next_stride(stride: int, views: Sequence[SlotView]) -> int:
+def next_stride(scope: Scope, stride: int, views: Sequence[SlotView]) -> int:
     """Return how many slots to read in parallel next: more while the entries are small, and fewer if they are large.
 
     ``views`` are the ``stride`` slots that were read last. The bytes received for them from all stores decide.
     """
     received = sum(len(view.entry.body) * len(view.copies) for view in views if view.entry is not None)
+    largest = max((len(view.entry.payload) for view in views if view.entry is not None), default=0)
+    if scope.without_wal and largest * _STRIDE > _LEAN_STRIDE_BYTES and received > _STRIDE_BYTES:
+        return max(_LEAN_STRIDE_BYTES // largest, _LEAN_STRIDE)
     if received > _STRIDE_BYTES:
         return max(stride // 2, _STRIDE)
     return min(max(stride * 2, _STRIDE), _STRIDE_MAX) if 2 * received <= _STRIDE_BYTES else stride

@@ -18,7 +18,7 @@ from threefold.operations.recovery_time.estimate import Rates
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
 
-_UNLIMITED_BYTES: Final = USUAL_BYTES + 100 * 10**6  # with the lists of a database of about 80 GB
+_UNLIMITED_BYTES: Final = USUAL_BYTES + 100 * 10**6  # with the lists of a database of about 60 GB
 
 
 @dataclass(frozen=True, slots=True)
