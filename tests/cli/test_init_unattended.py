@@ -17,11 +17,25 @@ from threefold.assembly.settings.sections import load
 from threefold.assembly.settings.storable import storable_tables
 from threefold.cli.main import make_app
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.setup.settings_change import set_receivers
+from threefold.setup.unattended import Unattended
 
 
 def init(folder: Path, *options: str) -> dict:
     arguments = ["init", str(folder), "--port", str(free_port(10)), "--json", *options]
     return json.loads(CliRunner().invoke(make_app("init"), arguments, catch_exceptions=False).stdout.splitlines()[-1])
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_webhook_gets_grouped_messages(tmp_path: Path, is_new: bool) -> None:
+    config = tmp_path / "dr/threefold.toml"
+    with webhook() as hook:
+        init(config.parent, "--alert-webhook", hook.url)
+    if not is_new:
+        config.write_text(config.read_text().replace('webhook_messages = "grouped"\n', ""))
+    set_receivers(config, Unattended(webhook=f"{hook.url}/moved"))
+    assert load(config).alerts.is_grouped("webhook") is is_new
+    assert load(config).alerts.is_grouped("phone")
 
 
 def test_the_options_are_stored_and_each_receiver_gets_a_test(tmp_path: Path) -> None:

@@ -19,11 +19,11 @@ class SetUpMark:
     """A file in a system's folder whose time says when `threefold up` last made progress. Errors are ignored."""
 
     def __init__(self, folder: Path, clock: Clock) -> None:
-        self._path = folder / "run/setting-up"
+        self._path = folder / ".setting-up"
         self._clock = clock
 
     def begin(self) -> None:
-        """Say that a step of the set-up begins."""
+        """Say that the set-up begins."""
         with suppress(OSError):
             self._path.unlink(missing_ok=True)
             self._path.touch(exist_ok=False)

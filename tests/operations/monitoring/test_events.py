@@ -25,6 +25,7 @@ from threefold.operations.monitoring.event_rules import EventRules
 from threefold.operations.monitoring.fault_log import entry_from
 from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.notifier import Grouping, Notifier
+from threefold.postgres.host_choice import Host, HostState, Role
 
 JARGON = r"DRaaS|epoch|leader|voting|timeline|durability|RPO|guard(?! --now)|slot|scrub|sentinel|fence|bridge"
 GOING_ON = replace(WAITING, problems=(commit_finding(Effect.UNCONFIRMED, GOES_ON),))
@@ -157,6 +158,15 @@ async def test_a_loss_and_a_second_cause_are_told_during_an_outage(office) -> No
     assert "Nobody can save" in office.text
 
 
+async def test_two_writable_servers_are_one_message_that_hides_no_outage(office) -> None:
+    leader = office.node()
+    hosts = tuple(HostState(Host(name, ""), Role.WRITABLE) for name in ("one", "two"))
+    leader.monitor._servers.hosts, leader.monitor._servers.run = hosts, lambda *_: asyncio.Event().wait()
+    assert await office.after(60) == ["writable-servers began"]
+    leader.cut(*NAMES)
+    assert await office.after(60) == ["protection began"]
+
+
 async def test_without_a_limit_the_decision_to_go_on_is_news(office) -> None:
     office.setup = Setup()
     office.node().cut(*NAMES)
@@ -251,10 +261,9 @@ async def test_postgresql_has_two_minutes_after_a_boot(office) -> None:
 
 
 def test_the_mark_of_a_set_up_expires_without_progress(tmp_path) -> None:
-    (tmp_path / "run").mkdir()
     mark = SetUpMark(tmp_path, SystemClock())
     mark.begin()
     assert mark.holds()
-    os.utime(tmp_path / "run/setting-up", (0, SystemClock().now().timestamp() - 601))
+    os.utime(tmp_path / ".setting-up", (0, SystemClock().now().timestamp() - 601))
     mark.extend()  # as a nightly snapshot does
     assert not mark.holds()

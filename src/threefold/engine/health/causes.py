@@ -28,6 +28,7 @@ class Origin(StrEnum):
     LINE = "line"
     SERVICE = "service"  # the DRaaS server
     AGENT = "agent"
+    SETTING = "setting"  # synchronous_standby_names lacks Threefold
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,7 @@ _SIGNS: Final = (
     (Origin.LINE, r"^line-full:"),
     (Origin.SERVICE, r"no DRaaS server|the DRaaS server (\(process|has ended|was stopped|does not report|failed)"),
     (Origin.AGENT, r"the files agent \S+ is not connected"),
+    (Origin.SETTING, r"do not wait for the stores: synchronous_standby_names is"),
 )
 _ANY: Final = tuple(Origin)
 _STORES_OR_DATABASE: Final = (Origin.STORES, Origin.DATABASE)

@@ -99,7 +99,7 @@ class _Decision:
         self._told = {each.fault.removeprefix(EVENT): each for each in opened if each.is_event}
         self._present = {each.id: each for each in view.findings if each.is_fault}
         lasting = (self._present.get(each.fault, each.finding) for each in opened if not each.is_event)
-        self._lasting = {each.id: each for each in _without_echo(list(lasting))}
+        self._lasting = {each.id: each for each in lasting}
         # A logged fault keeps its first text, so a process that sees the present takes only what it cannot see.
         logged = [each for each in self._lasting.values() if each.id == UNLIMITED or not view.watches]
         self._events = events_of(_without_echo([*view.findings, *logged]))

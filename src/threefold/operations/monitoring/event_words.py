@@ -118,7 +118,8 @@ def _meaning(findings: Sequence[Finding], causes: Sequence[Event], setup: Setup)
         return "Nobody can save until this is repaired.", {"database", "stopped"}
     if "protection" not in ids and all(each.cause.kind.startswith("files") for each in causes):
         return "New files are not protected. If the server is lost before this is over, they are lost.", set()
-    if any(each.origin or each.cause.severity is Severity.UNKNOWN for each in causes):
+    is_unsure = any(each.origin or each.cause.severity is Severity.UNKNOWN for each in causes)
+    if is_unsure and all(each.origin is not Origin.SETTING for each in causes):
         return "Users may be unable to save, or their work may go on unprotected.", foretold
     return f"New work is not protected. {_AT_RISK}", {"database"}
 
@@ -134,7 +135,7 @@ def _remedy(event: Event, setup: Setup) -> str:
         return "check that PostgreSQL runs, then run `threefold check`. If its data is lost, follow the recovery sheet."
     if cause.kind == "guard" and event.origin is Origin.SERVICE:
         return f"start it again: {setup.protect or 'threefold protect'}"
-    if cause.kind == "guard" and event.origin is Origin.AGENT:
+    if event.origin is Origin.AGENT and (setup.files or cause.kind == "guard"):
         return f"start it again: {setup.files or 'threefold files run'}"
     if cause.kind in {"protection", "files-agent", UNLIMITED}:  # their further lines are the way out
         return plain(cause.remedy.partition("\n")[0])

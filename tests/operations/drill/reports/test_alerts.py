@@ -69,7 +69,7 @@ async def test_overdue_and_failed_drills_raise_alerts_until_one_passes(tmp_path)
     text = " ".join(" ".join(mail.get_content() for mail in mailbox.mails).split())
     assert "the newest is 190 d" in text
     assert "application: the login was refused" in text
-    assert "Hint: threefold drill run" in text
+    assert "threefold drill run --config" in text
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")

@@ -1,0 +1,31 @@
+"""A planned stop sends no last alert, however late the successor comes."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from tests.support.sites.guarded import guarded
+from threefold.kernel.planned import STOP_MARK
+from threefold.supervisor import hand_over
+
+
+@pytest.mark.extra
+async def test_only_an_unplanned_stop_sends_a_last_alert() -> None:
+    async with guarded(max_wait="forever", files=False) as system:
+        here, mark = system.here, system.here.home / "planned"
+
+        async def is_stop_reported() -> bool:
+            system.protect.signal(signal.SIGTERM)
+            await system.protect.ended()
+            system.protect = await here.protect()
+            return any("has ended" in each["text"] for each in system.hook.accepted)
+
+        here.secrets[STOP_MARK] = str(mark)  # the next processes are services
+        hand_over.request(here.home, ["protect"])
+        assert not await is_stop_reported()
+        mark.touch()
+        assert not await is_stop_reported()
+        mark.unlink()
+        assert await is_stop_reported()
