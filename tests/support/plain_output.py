@@ -13,6 +13,7 @@ _TERMS = re.compile(
     r"sentinels?|fence[ds]?|packs|bridges?|inotify|collations?|file_sd_configs|founded|shares)\b",
     re.IGNORECASE,
 )
+_GO_ON = "threefold guard --now"  # a released command, which a person needs while nobody can save
 _CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\r")
 _MIN_SENTENCE_WORDS = 5
 
@@ -24,7 +25,7 @@ def lapses(output: str, *, whole: Iterable[object] = (), allowed: Iterable[str] 
     """
     text = _CONTROL.sub("", output)
     lines = text.splitlines()
-    found = [f"term: {each}" for each in sorted(set(_TERMS.findall(text)) - set(allowed))]
+    found = [f"term: {each}" for each in sorted(set(_TERMS.findall(text.replace(_GO_ON, ""))) - set(allowed))]
     found += [f"too long: {line}" for line in lines if len(line) > WIDTH and len(line.rstrip(" \\").split()) > 1]
     found += [f"cut: {line}" for line in lines if re.search(r"\w…|[a-z]-$", line)]
     found += [f"broken or missing: {each}" for each in whole if str(each) not in text]

@@ -5,7 +5,8 @@ Each is a text like any other note. JSON, the log and a receiver that does not k
 
 from __future__ import annotations
 
-from typing import Self
+from collections.abc import Mapping
+from typing import Any, Self
 
 
 class Detail(str):
@@ -40,3 +41,17 @@ class StoreAway(str):  # noqa: SLOT000 - a subclass of str can have no slot
         """Set the store's name, and return the note."""
         self.store = store
         return self
+
+
+def kind_fields(note: str) -> dict[str, Any]:
+    """Return the JSON fields that tell another process a note's kind."""
+    if isinstance(note, StoreAway):
+        return {"store_away": note.store}
+    return {"detail": True} if isinstance(note, Detail) else {}
+
+
+def with_kind(text: str, fields: Mapping[str, Any]) -> str:
+    """Give a note the kind that `kind_fields` has described."""
+    if store := fields.get("store_away"):
+        return StoreAway(text).about(store)
+    return Detail(text) if fields.get("detail") else text

@@ -16,6 +16,7 @@ from typing import Any, Protocol
 from threefold.assembly.bootstrap.crm_plugin import INSTALL_HINT, runs_crm
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold.kernel.notes import Detail
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.supervisor.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.supervisor.restarts import RestartCallbacks, beside
@@ -110,7 +111,7 @@ async def _begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> No
     is_empty = await stack.begin_store(name)
     stack.restart_stores(reports)
     reports.note(
-        f"{name} is empty: it is filled from the other stores, and then votes again (see threefold status)"
+        f"{name} is empty: it is filled from the other stores, and then counts again (see threefold status)"
         if is_empty
         else f"{name} still has its objects: nothing was changed"
     )
@@ -123,7 +124,7 @@ async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCall
     for name in agent_names(settings):
         paths = ", ".join(map(str, local_paths(settings, name)))
         if name in here:
-            reports.note(f"starting the files agent {name}")
+            reports.note(Detail(f"starting the files agent {name}"))
         elif not chosen and name in unasked_agents(settings):
             reports.warn(
                 f"the files agent {name} is not started here until one of its paths exists: {paths}. "

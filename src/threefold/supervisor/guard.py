@@ -16,6 +16,7 @@ from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.guard.process_lock import running_pid, runs_this_version, stop_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.notes import Detail
 from threefold.kernel.restart_policy import restart_delay_s
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 from threefold.supervisor.up_lock import OWN_GUARD
@@ -63,7 +64,8 @@ class GuardKeeper:
         try:
             if self.is_responsible() and not runs_this_version(self._files):
                 self._replaced = running_pid(self._files)
-                report(reports.note, f"starting the guard, as process {start_guard(self._files, self._duty.config)}")
+                pid = start_guard(self._files, self._duty.config)
+                report(reports.note, Detail(f"starting the guard, as process {pid}"))
         except (ThreefoldError, OSError) as error:
             report(reports.warn, f"the guard did not start, so commits can wait without a limit: {with_hint(error)}")
 

@@ -19,6 +19,7 @@ from typing import Final
 from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.notes import Detail
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 
 _MAX_SLEEP_S: Final = 30.0  # the wall clock may be set, or the machine suspended
@@ -101,7 +102,7 @@ class Schedule:
                 self.failed(name, ThreefoldError(f"{name}: unexpected error: {type(error).__name__}: {error}"))
             else:
                 self.done(name)
-                report(self._reports.note, f"{name}: {outcome}; next run {shown(self.due[name])}")
+                report(self._reports.note, Detail(f"{name}: {outcome}; next run {shown(self.due[name])}"))
 
     async def _until_due(self, name: str) -> None:
         """Wait for the job's time. After the clock was set back, that is the next regular time by the new clock."""

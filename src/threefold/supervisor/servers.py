@@ -75,7 +75,8 @@ class Servers:
 
         They can then outlive this process.
         """
-        self._environment = {"THREEFOLD_LOG": "pretty" if pretty_logs else "json"}
+        # Without a width, a child writes each message as one line.
+        self._environment = {"THREEFOLD_LOG": "pretty" if pretty_logs else "json", "COLUMNS": ""}
         self.home = home
         self.children: dict[str, Child] = {}
         self._clock = clock

@@ -32,7 +32,8 @@ class _Stack:
 
 def _run(monkeypatch: pytest.MonkeyPatch, output: Output, started: list[str]) -> None:
     monkeypatch.setattr(up_run, "Stack", type("_Started", (_Stack,), {"started": started}))
-    home = Home(Path("/nowhere"), Settings.model_construct(system=System.model_construct()))
+    home = Home(Path("/nowhere"), Settings.model_construct(system=System.model_construct(), store=()))
+    monkeypatch.setattr(Settings, "warnings", lambda _: [])
     asyncio.run(up_run.run(home, output, lambda stack: stack.start_stores(), with_guard=False))
 
 

@@ -231,7 +231,7 @@ async def test_up_answers_a_catch_up_while_no_server_is_writable() -> None:
         follow_all(here, replica, more=f'[catch_up]\ntoken = "env:TOKEN"\nlisten = "127.0.0.1:{port}"\n')
         up = Process(["-c", VERB, "up", here.home], here.home / "up.log", {**here.environment(), "TOKEN": TOKEN})
         try:
-            await up.wait_for_output("starting the DRaaS server")
+            await up.wait_for_output("starting the protection")
             assert (await catch_up(here, replica, "--server", f"http://127.0.0.1:{port}"))["outcome"] == "caught_up"
             assert "Only if all its servers are lost" in " ".join(up.output.split())
         finally:

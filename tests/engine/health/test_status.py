@@ -73,7 +73,7 @@ class StatusCommand:
         state = text.removeprefix("Nobody can save. ")
         assert state.startswith(("crm: unprotected", "crm: unknown", "crm: degraded")), text
         assert "each confirmed change is on two" not in text
-        assert "no confirmed change would be lost" not in text
+        assert "would lose no confirmed change" not in text
         return "; ".join(reason["text"] for reason in answer["reasons"])
 
     async def until_protected(self) -> None:

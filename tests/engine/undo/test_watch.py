@@ -89,7 +89,7 @@ async def _watched_status(env: Site) -> dict:
 
 async def _status_shows(env: Site, *texts: str) -> None:
     async for _ in Polls(f"status with {texts}", output=lambda: env.processes[-1].output):
-        shown = await _text(env, "status")
+        shown = await _text(env, "status", "--verbose")
         if all(text in shown for text in texts):
             break
 

@@ -60,7 +60,7 @@ async def test_a_failed_snapshot_is_reported_and_repeated_and_commits_go_on():
         assert "unreadable" in leader.output
         await leader.wait_for_output("the next snapshot follows a pause")
         await here.status_when(lambda found: (found["recovery_estimate"] or {}).get("log_too_long"))
-        text = await printed(here, "status")
+        text = await printed(here, "status", "--verbose")
         assert re.search(
             r"to replay, more than \[snapshot\] max_replay = 1 s.\n  hint: .*`threefold snapshot`", text
         ), text
@@ -85,7 +85,7 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
             3 + snapshot["bytes"] / 150e6 + sizes["log_bytes"] / 80e6, abs=0.01
         )
         assert "  Default rates, not measured: snapshot 150 MB/s, log 80.0 MB/s, 3 s fixed.\n" in await printed(
-            here, "status"
+            here, "status", "--verbose"
         )
 
         output = await printed(here, "drill", "run")
@@ -106,7 +106,7 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
         assert after["rates"]["snapshot_bytes"] == before["rates"]["snapshot_bytes"]  # too small to give a rate
         assert len(status["snapshots"]) == 1
         origin = f"Rates of the drill of {drill['began_at'][:10]}, on its machine {drill['scope']['machine']}: log"
-        text = await printed(here, "status")
+        text = await printed(here, "status", "--verbose")
         assert origin in " ".join(text.split())
         assert (await here.done("drill", "run", "--dry-run"))["timing"]["rates"] == after["rates"]
         await _until_shown(here, origin, metrics, after["seconds"]["total"])

@@ -102,7 +102,9 @@ class Machine:
 
     @asynccontextmanager
     async def up(self, *arguments: str | Path, until: str = RUNNING, **environment: str) -> AsyncIterator[Process]:
-        process = self.start("up", *arguments, environment={"PGPASSWORD": PASSWORD, "TZ": midday_zone()} | environment)
+        process = self.start(
+            "up", *arguments, "--verbose", environment={"PGPASSWORD": PASSWORD, "TZ": midday_zone()} | environment
+        )
         try:
             await process.wait_for_output(until)
             yield process

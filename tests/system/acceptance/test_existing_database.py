@@ -145,7 +145,7 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
 
         due = dict.fromkeys(("prune", "scrub", "drill"), "2020-01-01T00:00:00Z")
         (home.folder / "schedule.json").write_text(json.dumps(due))
-        async with _up(home, RUNNING) as up:
+        async with _up(home, RUNNING, "--verbose") as up:
             assert "unprotected" in up.output
             for statement in up.output.partition("One step is left")[2].splitlines()[1:3]:
                 await primary.sql(statement)

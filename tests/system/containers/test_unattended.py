@@ -186,7 +186,7 @@ def test_services_take_over_from_up_and_leaving_removes_them(here: Machine) -> N
     here.root(f"systemd-run --unit=terminal /home/{USER}/.venv/bin/threefold up /home/{USER}/dr --admin postgres")
     here.wait_for("journalctl -u terminal | grep 'threefold service install'")
     with here.uploading():
-        print(output := here.user("sudo ~/.venv/bin/threefold service install ./dr"))
+        print(output := here.user("sudo ~/.venv/bin/threefold service install ./dr --verbose"))
         assert "moving store S3 to its service" in output
         assert "The services run as root" in output
         assert not missing(commands("docs/howto/run-as-a-service.md")[0].output, output)

@@ -55,10 +55,14 @@ def install_services(
         ]
     else:
         started = _install(plan, output, first, of_up, start=not given.no_start)
-        end = f"The services run as {runtime.user}, and start at each boot. Next:\n  {check}"
+        follows_report = bool(of_up and started) and not output.verbose  # `up` has printed the commands
+        end = f"The services run as {runtime.user}, and start at each boot."
+        end += "" if follows_report and check.startswith("threefold status") else f" Next:\n  {check}"
         end = end if started else "The services start at the next boot."
-        lines = [*_summary(plan, "created", "removed"), end]
-    output.result({**_facts(plan), "dry_run": given.dry_run, "started": started}, *lines)
+        summary = _summary(plan, "created", "removed", with_details=output.verbose)
+        lines = [*(_limits(plan) if follows_report else summary), end]
+    show = output.result if given.dry_run else output.report  # the lines of a unit must stay whole
+    show({**_facts(plan), "dry_run": given.dry_run, "started": started}, *lines)
 
 
 def _runtime(given: UnitOptions, user: str) -> Runtime:
@@ -89,15 +93,18 @@ def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Pa
 
 async def _start(plan: Installation, of_up: Path | None, output: Output) -> None:
     clock = SystemClock()
-    running = await take_over(of_up, plan, clock, output.note) if of_up else []
-    await install.start(plan, running, clock, output.note)
+    note = output.detail if of_up else output.note
     if of_up:
-        await wait_for_successor(plan, clock, output.note)
-    output.note("waiting for the services to start")
+        output.note("handing over to the services")
+    running = await take_over(of_up, plan, clock, output.detail) if of_up else []
+    await install.start(plan, running, clock, note)
+    if of_up:
+        await wait_for_successor(plan, clock, output.detail)
+    note("waiting for the services to start")
     await install.wait_until_started([each.enabled_unit for each in plan.services], clock)
 
 
-def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:
+def _summary(plan: Installation, create: str, remove: str, *, with_details: bool = True) -> Iterator[str]:
     yield from (f"{change:<10} {name}" for name, change in plan.changes.items())
     yield from (f"{remove:<10} {name}" for name in plan.replaced)
     if plan.account is None:
@@ -107,11 +114,19 @@ def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:
     for service in plan.services:
         if service.arguments[0] == "console":
             yield f"For the console's links:  {_link_command(service, plan.runtime)}"
+    yield from _limits(plan)
+    yield from _details(plan) if with_details else ()
+
+
+def _limits(plan: Installation) -> Iterator[str]:
     for service in (each for each in plan.services if each.data_dirs):
         yield (
             f"After a switch, the PostgreSQL of {service.name} can write only to the unit's ReadWritePaths=. Add the "
             f"folders of archive_command and of new tablespaces:  systemctl edit {service.name}"
         )
+
+
+def _details(plan: Installation) -> Iterator[str]:
     for service in (each for each in plan.services if each.watches):
         yield f"Each start of {service.name} raises fs.inotify.max_user_watches to {service.watches}, if it is lower."
     if any(service.schedule is None for service in plan.services):

@@ -10,6 +10,7 @@ from threefold.cli.shared.options import (
     DryRun,
     Options,
     SystemOptions,
+    Verbose,
 )
 
 
@@ -47,6 +48,7 @@ class UnitOptions(Options):
         bool, typer.Option("--no-start", help="Enable the services, but start and restart none now.")
     ] = False
     dry_run: DryRun = False
+    verbose: Verbose = False
 
 
 class InstallOptions(UnitOptions, work="run:install"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -53,9 +54,12 @@ async def active_primary(home: Home, timeout_s: float) -> tuple[str, ExistingPri
     return system, None
 
 
-def administrator(login: str, home: Home, output: Output) -> Administrator:
-    """Asks for the password if the server wants one and the process has a terminal. Raises BadInput."""
-    found = Administrator(login, SystemClock(), lambda change: output.note(f"  {change}"))
+def administrator(login: str, home: Home, output: Output, show: Callable[[str], None] | None = None) -> Administrator:
+    """Asks for the password if the server wants one and the process has a terminal. Raises BadInput.
+
+    ``show`` receives each change before it is made. By default, that is printed.
+    """
+    found = Administrator(login, SystemClock(), show or (lambda change: output.note(f"  {change}")))
     if home.settings.system.password:
         os.environ.pop("PGPASSWORD", None)  # the child processes must not inherit a superuser's password
     if os.isatty(0) and found.lacks_password(configured_primary(home)):
@@ -110,7 +114,7 @@ async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dic
         facts, lines = _waiting(home, absent)
         return facts, [*lines, *commands]
     if commits.awaited:
-        return {"commits_wait": False}, ["Another DRaaS server confirms the commits."]
+        return {"commits_wait": False}, ["Another Threefold process confirms the commits."]
     return {"commits_wait": False}, await _unprotected(home, primary)
 
 
@@ -119,11 +123,11 @@ def _waiting(home: Home, absent: list[str]) -> tuple[dict[str, Any], list[str]]:
     limit, names = home.settings.system.max_wait, ", ".join(absent)
     guard = guard_pid(home.settings)  # None also for one in another container
     if limit is None or not process_lock.is_running(guard_files(home.settings)):
-        reason = [] if limit is None else ["max_wait ends that wait only while the guard runs, and none runs here."]
+        reason = [] if limit is None else ["Nothing runs here that would end that wait after max_wait."]
         return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {names}.", *reason]
     return {"commits_wait": True, "max_wait_s": limit.total_seconds(), "guard": guard}, [
         f"Commits wait for about {words.duration(limit.total_seconds())}, and then [bold red]go on unprotected[/].",
-        f"The guard keeps running for that{f', as process {guard}' if guard else ''}.",
+        f"One process{f' ({guard})' if guard else ''} keeps running for that.",
     ]
 
 

@@ -31,7 +31,7 @@ from threefold.cli.shared.progress import BarProgress, JsonProgress
 from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.json_value import json_value
-from threefold.kernel.notes import StoreAway
+from threefold.kernel.notes import Detail, StoreAway, kind_fields
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import log_event
 
@@ -84,10 +84,18 @@ class Output:
         """Whether the output is for a program, for a log, or for a person who has asked for everything."""
         return self.verbose or self.as_json or self.as_log
 
+    @property
+    def options(self) -> list[str]:
+        """The options that give a child command the same kind of output."""
+        chosen = {"--json": self.as_json, "--quiet": self.quiet, "--verbose": self.verbose}
+        return [option for option, is_chosen in chosen.items() if is_chosen]
+
     def is_news(self, text: str) -> bool:
-        """Decide whether to print a note. A person reads only once that a store is away."""
-        if self.shows_details or not isinstance(text, StoreAway):
+        """Decide whether to print a note. A person reads no details, and only once that a store is away."""
+        if self.shows_details:
             return True
+        if not isinstance(text, StoreAway):
+            return not isinstance(text, Detail)
         is_first = text.store not in self._stores_away
         self._stores_away.add(text.store)
         return is_first
@@ -124,9 +132,10 @@ class Output:
         """Print a message that is not part of the result."""
         if not self.is_news(text):
             return
+        kind = kind_fields(text)
         text = for_user(text)
         if self.as_json:
-            self.line("note", {"text": text})
+            self.line("note", {"text": text, **kind})
         elif self.as_log and not self.quiet:
             log_event(text, level="info")
         elif not self.quiet:
@@ -134,8 +143,7 @@ class Output:
 
     def detail(self, text: str) -> None:
         """Print a note that a person sees only with ``--verbose``. JSON and a log always have it."""
-        if self.shows_details:
-            self.note(text)
+        self.note(Detail(text))
 
     def warn(self, text: str) -> None:
         if not self.is_news(text):

@@ -28,6 +28,7 @@ from rich.text import Text
 from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.notes import kind_fields
 
 _LINES_EVERY_S = 0.5
 
@@ -101,7 +102,7 @@ class JsonProgress:
             self._print()
 
     def note(self, text: str) -> None:
-        self._line("note", {"text": text})
+        self._line("note", {"text": text, **kind_fields(text)})
 
     def _print(self) -> None:
         self._last = self._clock.monotonic()

@@ -32,7 +32,7 @@ async def accept_loss(given: StatusOptions) -> None:
             hint = f"undecided: {undecided}; `threefold status` describes them" if undecided else "no loss is undecided"
             raise BadInput(f"loss {given.accept_loss} not found", hint=hint)
         accepted = await stored.accept(loss, f"{_user()} on {socket.gethostname()}")
-    given.output.result(
+    given.output.report(
         {"loss": loss_json(replace(loss, accepted=accepted))},
         escape(sentence(describe(loss))),
         f"Accepted by {escape(accepted.by)} at {accepted.at}.",

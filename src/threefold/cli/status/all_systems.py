@@ -10,6 +10,7 @@ from rich.markup import escape
 from threefold.cli.shared.words import table
 from threefold.cli.status.files import coloured
 from threefold.cli.status.view import indented
+from threefold.engine.health.cause_words import plain
 from threefold.engine.health.protection import GRAVEST
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import plural
@@ -17,7 +18,7 @@ from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import systems_summary
 
 
-def systems_lines(rows: list[ProtectionStatus]) -> list[RenderableType]:
+def systems_lines(rows: list[ProtectionStatus], *, verbose: bool = False) -> list[RenderableType]:
     summary = systems_summary(row.assessment.protection for row in rows)
     has_files = any(row.files for row in rows)
     shown = table(
@@ -35,7 +36,8 @@ def systems_lines(rows: list[ProtectionStatus]) -> list[RenderableType]:
         )
     without = sum(bool(row.stores) and not row.files for row in rows)
     note = [f"Files outside the database are not protected in {plural(without, 'system')}."] if without else []
-    return [shown, *_reasons(rows), *note, summary]
+    reasons = _reasons(rows) if verbose else map(plain, _reasons(rows))
+    return [shown, *reasons, *note, summary]
 
 
 def _reasons(rows: list[ProtectionStatus]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from rich.console import RenderableType
@@ -18,17 +19,27 @@ from threefold.operations.status.wording import TONES, Tone, files_remarks, file
 COLOURS: Final = {Tone.BAD: "red", Tone.UNKNOWN: "yellow", Tone.WARNING: "yellow", Tone.GOOD: "green"}
 
 
-def files_lines(status: ProtectionStatus) -> list[RenderableType]:
+def gap_lines(status: ProtectionStatus, reword: Callable[[str], str] = str) -> list[str]:
+    """Name what is not protected although it changes no state, and the notes with their remedies."""
     in_state = {each.subject for each in status.left_out if each.kind == DATABASE}
     others = [each for each in status.applications if each.database not in in_state]
-    warnings: list[RenderableType] = [
+    warnings = [
         line
         for each in map(without_files, others)
         for line in (f"[yellow]{escape(each.text)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
     ]
-    remarks = [escape(each) for each in files_remarks(status)]
+    remedies = {each.text: each.remedy for each in status.notes}
+    lines = warnings if warnings or status.files else [NO_FILES]
+    for remark in files_remarks(status):
+        lines.append(escape(reword(remark)))
+        if remedy := remedies.get(remark):
+            lines.append(f"  [bold]hint:[/] {escape(reword(remedy))}")
+    return lines
+
+
+def files_lines(status: ProtectionStatus) -> list[RenderableType]:
     if not status.files:
-        return [*(warnings or [NO_FILES]), *remarks]
+        return [*gap_lines(status)]
     rows = table("files", "state", "RPO now", "commits wait", "number", "size", spare=("number", "size"))
     for each in status.files:
         known = each.status
@@ -40,7 +51,7 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
             f"{known.files:,}" if known else "",
             size(known.bytes) if known else "",
         )
-    return [rows, *remarks, *warnings]
+    return [rows, *gap_lines(status)]
 
 
 def coloured(state: Protection) -> str:

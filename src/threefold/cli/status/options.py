@@ -7,6 +7,7 @@ import typer
 from threefold.cli.shared.options import (
     AllSystems,
     KeyOptions,
+    Verbose,
 )
 
 Check = Annotated[
@@ -27,11 +28,11 @@ AcceptLoss = Annotated[
 
 
 class StatusOptions(KeyOptions, work="run:status"):
-    """Show whether each confirmed change is on two stores, the leader, the active site and the last snapshot.
+    """Show whether you are protected, what a recovery would lose and take, and what to do.
 
-    This is measured now: whether the primary's commits wait for the stores, whether the DRaaS server runs, and whether
-    each store accepts writes. If an answer takes longer than two seconds, the state is shown as unknown. Each set of
-    files has its own state and RPO, and the system is protected only if all of them are.
+    This is measured now: whether the primary's commits wait for the stores, whether Threefold runs, and whether each
+    store accepts writes. If an answer takes longer than two seconds, the state is shown as unknown. The system is
+    protected only if each set of files is. --verbose adds every finding, and tables of the stores and files.
 
     With --all, one table shows every system of this host, the worst first.
 
@@ -41,3 +42,4 @@ class StatusOptions(KeyOptions, work="run:status"):
     check: Check = False
     all_systems: AllSystems = False
     accept_loss: AcceptLoss = None
+    verbose: Verbose = False

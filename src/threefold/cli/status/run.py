@@ -12,7 +12,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.lost_settings import naming_other_systems
-from threefold.cli.status import check, view
+from threefold.cli.status import check, summary, view
 from threefold.cli.status.accept_loss import accept_loss
 from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
@@ -33,22 +33,26 @@ def status(given: StatusOptions) -> None:
         raise typer.Exit(_check(given))
     if given.all_systems:
         systems = _all_systems(given)
-        given.output.result(systems_json(systems), *systems_lines(systems))
+        given.output.report(systems_json(systems), *systems_lines(systems, verbose=given.verbose))
     else:
         execute(_status(given), given.output)
 
 
 async def _status(given: StatusOptions) -> None:
     settings, output = given.settings, given.output
+    notes: list[str] = []
+    note = output.note if output.shows_details else notes.append
+    first_part = view.protection_lines if output.verbose else summary.protection_lines
 
     def show(found: ProtectionStatus) -> None:
         if not output.as_json:
             stopped = not any(store.answers for store in found.stores) and up_is_stopped(settings)
-            output.result({}, *view.protection_lines(found, settings.folder if stopped else None))
+            output.report({}, *first_part(found, settings.folder if stopped else None))
 
     async with naming_other_systems(settings), open_for_status(settings, given.opener, ask_opener) as parts:
-        whole = await read_status(parts, used_s=time.process_time(), note=output.note, early=show)
-    output.result(status_json(whole), *view.other_lines(whole))
+        whole = await read_status(parts, used_s=time.process_time(), note=note, early=show)
+    rest = view.other_lines(whole) if output.verbose else summary.other_lines(whole, notes)
+    output.report(status_json(whole), *rest)
 
 
 def _check(given: StatusOptions) -> int:

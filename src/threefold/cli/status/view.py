@@ -1,11 +1,11 @@
-"""The text output of `threefold status`: the protection with its reasons, the leader, the stores and the rest."""
+"""The output of `threefold status --verbose`: the protection with its reasons, the leader, the stores and the rest."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 from shlex import quote
-from textwrap import fill
 from typing import Final
 
 from rich.console import RenderableType
@@ -31,7 +31,6 @@ from threefold.operations.status.wording import Line, Tone
 from threefold.postgres.host_choice import HostState, Role
 
 _MAX_ALERTS: Final = 3
-_WIDTH: Final = 80
 
 
 def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> list[RenderableType]:
@@ -39,14 +38,11 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
 
     ``stopped_folder`` is the folder whose `threefold up` is stopped.
     """
-    assessment, leader, seen, site = status.assessment, status.leader, status.leader_seen, wording.site_name(status)
-    name = f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
-    lines: list[RenderableType] = [_headline(name, status), *_reasons(assessment, status.at)]
+    leader, seen = status.leader, status.leader_seen
+    lines: list[RenderableType] = [headline(status), *_reasons(status.assessment, status.at)]
     if status.standing.reasons:  # the leader and the files in the stores are those of another server
         return lines
-    lines += _acceptance_lines(status)
-    if fork := status.standing.open_fork:
-        lines += _markup([Line(Tone.WARNING, lead=open_fork_text(fork), hint=status.standing.fork_hint)])
+    lines += [*acceptance_lines(status), *fork_lines(status)]
     if stopped_folder is not None:
         lines += [
             "  `threefold up` is not running. To start everything:",
@@ -57,7 +53,7 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
         lines.append(_stores_table(leader, status.stores, lives=seen.lives))
     if status.manager is not None:
         lines.append(f"The primary is a node of the {escape(str(status.manager))}.")
-    return [*lines, *_host_lines(status.hosts), *files_lines(status)]
+    return [*lines, *host_lines(status.hosts), *files_lines(status)]
 
 
 def other_lines(whole: SystemStatus) -> list[RenderableType]:
@@ -66,7 +62,7 @@ def other_lines(whole: SystemStatus) -> list[RenderableType]:
         return []
     drills = wording.drill_lines(status.drills) if status.drills else []
     snapshots = [wording.snapshot_line(whole.points), *wording.pin_lines(whole.points)]
-    lines = [*_markup(snapshots), *_outlook_lines(whole.outlook), *_markup(drills)]
+    lines = [*markup(snapshots), *_outlook_lines(whole.outlook), *markup(drills)]
     return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
 
 
@@ -74,16 +70,13 @@ def _outlook_lines(outlook: Outlook | None) -> list[str]:
     if outlook is None:
         return []
     lines = [f"A recovery from the stores would take {about(outlook.seconds.total)}:"]
-    lines += [
-        escape(fill(each, _WIDTH, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False))
-        for each in basis(outlook)
-    ]
+    lines += [f"  {escape(each)}" for each in basis(outlook)]
     if outlook.log_too_long:
-        lines += _markup([Line(Tone.WARNING, lead=long_log(outlook), hint=LONG_LOG_HINT)])
+        lines += markup([Line(Tone.WARNING, lead=long_log(outlook), hint=LONG_LOG_HINT)])
     return lines
 
 
-def _markup(lines: list[Line]) -> list[str]:
+def markup(lines: list[Line]) -> list[str]:
     result = []
     for line in lines:
         lead = f"[{COLOURS[line.tone]}]{escape(line.lead)}[/]" if line.lead else ""
@@ -92,11 +85,23 @@ def _markup(lines: list[Line]) -> list[str]:
     return result
 
 
-def _headline(name: str, status: ProtectionStatus) -> str:
+def fork_lines(status: ProtectionStatus) -> list[str]:
+    """Warn if a copy of the database may be the original."""
+    fork = status.standing.open_fork
+    return markup([Line(Tone.WARNING, lead=open_fork_text(fork), hint=status.standing.fork_hint)]) if fork else []
+
+
+def title(status: ProtectionStatus) -> str:
+    """Name the system and its site."""
+    site = wording.site_name(status)
+    return f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
+
+
+def headline(status: ProtectionStatus) -> str:
     first = wording.headline(status)
     since = f" since {first.since}" if first.since else ""
     alarm = f"[bold red]{first.alarm}.[/] " if first.alarm else ""
-    return f"{alarm}{name}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}"
+    return f"{alarm}{title(status)}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}"
 
 
 def _reasons(assessment: Assessment, now: datetime) -> list[str]:
@@ -111,7 +116,7 @@ def _reasons(assessment: Assessment, now: datetime) -> list[str]:
     return list(dict.fromkeys(lines))
 
 
-def _acceptance_lines(status: ProtectionStatus) -> list[str]:
+def acceptance_lines(status: ProtectionStatus) -> list[str]:
     """Name the ids of the warnings that can be accepted, unless their hints say how."""
     ids = [each.id for each in status.acceptable if each.severity is Severity.WARNING and "`accept`" not in each.remedy]
     return [escape(f"  to accept a warning, add its id to `accept` in [system]: {', '.join(ids)}")] if ids else []
@@ -122,7 +127,7 @@ def indented(hint: str) -> str:
     return escape(hint).replace("\n", "\n" + " " * len("  hint: "))
 
 
-def _host_lines(hosts: tuple[HostState, ...]) -> list[str]:
+def host_lines(hosts: Sequence[HostState]) -> list[str]:
     roles = {
         Role.WRITABLE: "accepts writes",
         Role.REPLICA: "is a replica",
@@ -164,10 +169,15 @@ def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives:
 
 
 def _watcher_lines(watcher: Watcher) -> list[str]:
+    return [*mass_change_lines(watcher), *markup(wording.watcher_lines(watcher))]
+
+
+def mass_change_lines(watcher: Watcher) -> list[str]:
+    """Describe the newest mass changes of the last day."""
     lines = [line for alert in watcher.alerts[:_MAX_ALERTS] for line in _alert_lines(alert)]
     if len(watcher.alerts) > _MAX_ALERTS:
         lines.append("There are more mass changes: threefold records changes --since 24h")
-    return [*lines, *_markup(wording.watcher_lines(watcher))]
+    return lines
 
 
 def _alert_lines(alert: Alert) -> list[str]:

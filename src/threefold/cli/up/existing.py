@@ -22,14 +22,17 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.assembly.bootstrap.files_rows import references_by_database
+from threefold.cli.check.view import OF_A_SWITCH
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
-from threefold.cli.status import view
 from threefold.cli.up import existing_text as text
+from threefold.cli.up.check_findings import CheckFindings
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.foreground import renew_sheet, run
+from threefold.cli.up.log_printer import append_to_log
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.production import ProductionCheck
+from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.cli.up.shrink import Shrinker
 from threefold.cli.up.stopped import stop_report
@@ -41,7 +44,6 @@ from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.operations.status.json_form import status_json
-from threefold.operations.status.system_status import SystemStatus
 from threefold.service.folder_services import user_for
 from threefold.service.systemctl import systemd_runs
 from threefold.setup import slot_limit
@@ -61,23 +63,19 @@ from threefold.supervisor.stack import Stack
 from threefold.supervisor.up_lock import HeldLock
 from threefold.workflows.checks import site_stores
 from threefold.workflows.disaster.lone_store import lone_store_refusal
-from threefold.workflows.status.collector import open_for_status, read_status
 from threefold.workflows.status.setup_list import SetupItem, setup_list
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
-_OF_A_SWITCH: Final = ("recovery site", "recovery address")
 _OF_A_STORE: Final = ("store ", "lock on ")
 _PRIMARY_POLL_S: Final = 2.0
 _ACTIVE_SITE_TIMEOUT_S: Final = 15.0
 _RELOAD_S: Final = 5.0
-_SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
-_DEGRADED_MEASUREMENTS: Final = 3
 _POLL_S: Final = 0.5
 
 
 def protect(home: Home, given: UpOptions, installer: Installer, lock: HeldLock) -> None:
     output = given.output
-    administrator = database.administrator(given.admin, home, output) if given.admin else None
+    administrator = _administrator(home, given)
     protection = ExistingPrimarySteps(home, given, administrator)
     flow = partial(
         bring_up,
@@ -92,7 +90,7 @@ def protect(home: Home, given: UpOptions, installer: Installer, lock: HeldLock) 
     if hand_over.is_complete(home.folder):
         return
     facts, lines = stop_report(home, protection.primary if protection.began else None, output)
-    output.result(facts, *lines)
+    output.report(facts, *lines)
 
 
 def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> None:
@@ -100,7 +98,7 @@ def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> No
     given.output.note(f"systemd already runs {home.folder}, so `threefold up` starts no server")
     if given.new_store is not None:
         _create_store(home, given.new_store)
-    administrator = database.administrator(given.admin, home, given.output) if given.admin else None
+    administrator = _administrator(home, given)
     execute(ExistingPrimarySteps(home, given, administrator).complete(services), given.output)
 
 
@@ -109,7 +107,7 @@ def take_over_beside(home: Home, given: UpOptions) -> None:
     execute(_take_over(home, given), given.output)
     config = escape(shlex.quote(str(home.config)))
     lines = "This database is production. To follow its protection:", f"  threefold status --config {config}"
-    given.output.result({"standing": {"state": "production"}}, *lines)
+    given.output.report({"standing": {"state": "production"}}, *lines)
 
 
 async def _take_over(home: Home, given: UpOptions) -> None:
@@ -119,9 +117,18 @@ async def _take_over(home: Home, given: UpOptions) -> None:
     async with ProductionCheck(home, primary.dsn, given.output, take_over=True, stays=False) as production:
         await production.look()
         await production.during(primary.until_confirming([APPLICATION_NAME], SystemClock(), given.output.note))
-    if given.admin:
-        administrator = database.administrator(given.admin, home, given.output)
+    if administrator := _administrator(home, given):
         await ExistingPrimarySteps(home, given, administrator).last_step()
+
+
+def _administrator(home: Home, given: UpOptions) -> Administrator | None:
+    """Return the login of --admin. Its changes go to the log, and with --verbose to the terminal."""
+
+    def show(change: str) -> None:
+        append_to_log(home, "admin", change)
+        given.output.detail(f"  {change}")
+
+    return database.administrator(given.admin, home, given.output, show) if given.admin else None
 
 
 def _create_store(home: Home, name: str) -> None:
@@ -146,6 +153,7 @@ class ExistingPrimarySteps:
         self._output = given.output
         self._administrator = administrator
         self._clock = SystemClock()
+        self._findings = CheckFindings(given.output)
         self.reports = RestartCallbacks(given.output.warn, given.output.note)
 
     def announce_stores(self, stack: Stack) -> None:
@@ -154,13 +162,13 @@ class ExistingPrimarySteps:
             if store.name != self._given.new_store and not home.has_storage(store.name):
                 self._output.warn(text.lost_store(home, store.name))
         if home.local_stores:
-            self._output.note("starting the local storage servers")
+            self._output.detail("starting the local storage servers")
 
     async def reach(self, stack: Stack) -> None:
         """Wait for the primary, and prepare its role. With --stores-only, `up` stays in this step."""
         if self._given.stores_only:
             stores = {store.name: store.endpoint for store in self._home.local_stores if store.name in stack.children}
-            self._output.result({"stores": stores}, *text.stores_only(self._home, self.primary, list(stack.children)))
+            self._output.report({"stores": stores}, *text.stores_only(self._home, self.primary, list(stack.children)))
             await asyncio.Event().wait()
         if successor.is_new(self._home.settings):  # before anything is changed
             await self._refuse_lone_store()
@@ -319,19 +327,18 @@ class ExistingPrimarySteps:
                 raise
             self._output.warn(with_hint(error))
             return
-        ignored = _LAST_STEP if "recovery" in self._home.settings.model_fields_set else {*_LAST_STEP, *_OF_A_SWITCH}
+        ignored = _LAST_STEP if "recovery" in self._home.settings.model_fields_set else {*_LAST_STEP, *OF_A_SWITCH}
         ignored = {*ignored, site_stores.SUBJECT}  # the list of what is still to do has it
         if not await self.primary.waits_for_us():  # the last step includes the slot
             ignored = {*ignored, SLOT}
         if self._home.settings.system.max_wait is not None and await self._is_plain_and_unlimited():
             ignored = {*ignored, slot_limit.NAME}  # the last step sets it, or shows how
         findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
-        for finding in findings:
-            self._output.warn(text.finding(finding))
         failed = [each["name"] for each in findings if each["level"] == "failed" and each["required"]]
         # A disaster may have taken a store with the primary. Two stores continue a log, but a new one needs three.
         if any(name.startswith(_OF_A_STORE) for name in failed) and refuse and await _has_log(stack):
             failed = [name for name in failed if not name.startswith(_OF_A_STORE)]
+        self._findings.add(findings, refuses=refuse and bool(failed))
         if refuse and failed:
             raise Refused(
                 f"not ready to protect; failed checks: {', '.join(failed)}",
@@ -347,7 +354,7 @@ class ExistingPrimarySteps:
         if self.began:
             return
         settings = self._home.settings
-        self._output.note("starting the DRaaS server")
+        self._output.note("starting the protection")
         self.began = True
         await stack.keep(PROTECT, [PROTECT, "--wait"], self.reports)
         await start_agents(stack, self._given.agent or (), self.reports)
@@ -380,7 +387,7 @@ class ExistingPrimarySteps:
         agents, sync = settings.files_standbys, settings.system.durability == "sync"
         standbys = (APPLICATION_NAME, *agents)
         if agents:
-            self._output.note(f"waiting until {' and '.join(standbys)} confirm")
+            self._output.detail(f"waiting until {' and '.join(standbys)} confirm")
         commits = await self.primary.until_confirming(standbys, self._clock, self._output.note)
         changes, manager = {}, None
         try:
@@ -410,7 +417,7 @@ class ExistingPrimarySteps:
         try:
             proposal = await self.primary.proposed_slot_limit()
             if proposal is not None and self._administrator is not None:
-                self._output.note("limiting the WAL that the primary keeps during an outage")
+                self._output.detail("limiting the WAL that the primary keeps during an outage")
                 await self._administrator.limit_slots(self.primary)
                 return None
         except ThreefoldError as error:
@@ -425,9 +432,9 @@ class ExistingPrimarySteps:
         status = None
         try:
             waits = bool((await self.primary.commits()).awaited)
-            status = await self._measure(settle=waits and not last.is_open)
+            status = await measure(self._home, settle=waits and not last.is_open)
             facts["status"] = status_json(status)
-            state = [*view.protection_lines(status.protection, None), *view.other_lines(status)]
+            state = state_lines(status, self._output)
         except ThreefoldError as error:
             waits, state = False, [f"[yellow]The state is unknown:[/] {escape(with_hint(error))}"]
         processes = {name: child.pid for name, child in stack.children.items()}
@@ -435,29 +442,17 @@ class ExistingPrimarySteps:
         facts |= {"manager": last.manager.record() if last.manager else None, "manager_steps": list(last.steps)}
         console = UpConsole(stack, self._output)
         facts["console"] = await console.facts()
-        state += ["", *map(escape, console.lines(facts["console"]))]
+        state += map(escape, console.lines(facts["console"]))
         setup = setup_list(self._home.settings, status.protection if status else None)
         facts |= {"setup": [item.record() for item in setup], "services": list(services)}
         facts["slot_statements"] = last.slot_statements
-        end = text.running(self._home, due, last, waits=waits, as_services=bool(services))
+        state += text.details(self._home, due) if self._output.verbose else ()
+        end = text.running(self._home, last, waits=waits, as_services=bool(services))
         installs = self._given.service and systemd_runs() and not services
         missing = [item for item in setup if not (item.key == "reboot" and installs)]
-        self._output.result(facts, "", *state, "", *end, *missing_lines(missing))
+        self._findings.show_rest(status.protection if status else None, setup)
+        self._output.report(facts, "", *state, "", *end, *missing_lines(missing))
         return setup
-
-    async def _measure(self, *, settle: bool) -> SystemStatus:
-        """Measure the state. With ``settle``, repeat that while it may only show that the servers have just started."""
-        deadline, protected = self._clock.monotonic() + _SETTLE_S, 0
-        while True:
-            async with open_for_status(self._home.settings, None) as parts:
-                status = await read_status(parts, used_s=0)
-            assessment, of_database = status.protection.assessment, status.protection.database
-            if of_database and of_database.protected and all(each.is_settled for each in status.protection.files):
-                protected += 1  # also if degraded, as by a store that is a moment late, or by a gap in the files
-            is_settled = protected >= _DEGRADED_MEASUREMENTS or (assessment.protected and not assessment.reasons)
-            if not settle or is_settled or self._clock.monotonic() > deadline:
-                return status
-            await self._clock.sleep(_POLL_S)
 
 
 async def _has_log(stack: Stack) -> bool:

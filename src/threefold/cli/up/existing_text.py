@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import shlex
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
 from rich.markup import escape
 
@@ -82,11 +80,6 @@ def not_prepared(home: Home, primary: ExistingPrimary, access: Access, *, applie
     return Refused(f"the primary is not prepared: {problem}", hint="\n".join(steps))
 
 
-def finding(found: Mapping[str, Any]) -> str:
-    """A finding of `threefold check --json`."""
-    return "\n  ".join([f"{found['name']}: {found['detail']}", *found["remedy"].splitlines()])
-
-
 def lost_store(home: Home, name: str) -> str:
     return (
         f"store {name} is not started: {home.storage(name).resolve()} is missing or empty. If its disk is elsewhere, "
@@ -118,14 +111,18 @@ def _recovery(home: Home, primary: ExistingPrimary) -> list[str]:
     ]
 
 
-def running(
-    home: Home, due: Mapping[str, datetime], last: LastStep, *, waits: bool, as_services: bool
-) -> Iterator[str]:
-    """The lines after the measured state."""
+def details(home: Home, due: Mapping[str, datetime]) -> Iterator[str]:
+    """Yield what --verbose adds to the report: the way to undo a mistake, and the schedule."""
+    yield f"To undo a mistake: threefold records changes --config {quoted(home.config)}"
+    if not home.settings.records.dsn:
+        yield "An undo asks for the application's database login."
     if due:
         yield "Next runs:"
         yield from (f"  {name:<9} {shown(time)}{', if one is due' * (name == 'drill')}" for name, time in due.items())
-        yield ""
+
+
+def running(home: Home, last: LastStep, *, waits: bool, as_services: bool) -> Iterator[str]:
+    """The lines after the measured state."""
     if last.slot_statements:
         size = "" if last.slot_limit else ", with half of its free space"
         yield "[yellow]A long outage can fill the primary's disk with WAL.[/]"
@@ -134,7 +131,7 @@ def running(
     if last.manager and last.steps:
         yield f"[bold yellow]One step is left.[/] To make commits wait for Threefold, tell {last.manager.tool}:"
         yield from (f"  {escape(step)}" for step in last.steps)
-        yield from map(escape, textwrap.wrap(last.note, 80, break_on_hyphens=False))
+        yield from [escape(last.note)] if last.note else []
     elif last.statements:
         yield "[bold yellow]One step is left.[/] To make commits wait for Threefold, run as a superuser:"
         yield from (f"  {escape(statement)}" for statement in last.statements)
@@ -143,14 +140,10 @@ def running(
     how_long = "" if limit is None else f" for about {words.duration(limit.total_seconds())}"
     state = "[bold]Threefold is running as services.[/]" if as_services else "[bold]Threefold is running.[/]"
     yield state + (f" Commits wait{how_long} while it is stopped." if waits and not as_services else "")
-    yield f"  the state:              threefold status --config {quoted(home.config)}"
-    yield f"  to undo a mistake:      threefold records changes --config {quoted(home.config)}"
-    if not home.settings.records.dsn:
-        yield "                          (an undo asks for the application's database login)"
+    yield "  the state: threefold status"
     if waits or last.is_open:
-        purpose = "to leave Threefold:" if as_services else "to take the wait back:"
-        yield f"  {purpose:<22}  threefold down {quoted(home.folder)} --release"
-    yield ""
+        purpose = "to leave Threefold" if as_services else "to take the wait back"
+        yield f"  {purpose}: threefold down {quoted(home.folder)} --release"
 
 
 def _folder(home: Home) -> str:

@@ -10,13 +10,16 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.cli.shared.output import Output
 from threefold.cli.up.log_printer import LogPrinter
+from threefold.cli.up.news import News
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.service.unit_folder import has_guard_service
 from threefold.setup.from_stores.successor import MARK
 from threefold.setup.home import Home
+from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor.guard import GuardDuty, GuardKeeper
 from threefold.supervisor.lifetime import run_until_stopped
 from threefold.supervisor.restarts import RestartCallbacks
@@ -32,9 +35,11 @@ async def run(
     logs_to_files: bool = False,
     with_guard: bool = True,
 ) -> None:
-    """Run ``work``, which starts the servers, and print their logs until a signal or a failure stops them."""
+    """Run ``work``, which starts the servers, and keep their logs until a signal or a failure stops them."""
     clock, reports = SystemClock(), RestartCallbacks(output.warn, output.note)
-    stack = Stack(home, clock, LogPrinter(output), pretty_logs=not output.as_json, logs_to_files=logs_to_files)
+    known = frozenset([*home.settings.warnings(), *credential_warnings(home.settings)])  # each server repeats them
+    printer = LogPrinter(output, HomeFolder(home.folder), News(known))
+    stack = Stack(home, clock, printer, pretty_logs=not output.as_json, logs_to_files=logs_to_files)
     duty = guard_duty(home) if with_guard else None
     guard = GuardKeeper(duty, reports, clock) if duty else None
     if guard:

@@ -8,6 +8,7 @@ from threefold.cli.shared.options import (
     CURRENT_FOLDER,
     HomeFolder,
     Options,
+    Verbose,
 )
 
 
@@ -34,7 +35,8 @@ class UpOptions(Options, work="run:up"):
     the plan and `records watch`, and prints links that enrol devices. If PostgreSQL ends, the rest keeps running for a
     fail-over or a recovery. If DIR/primary is missing and the stores hold its database, use --recover.
 
-    Both start the console, and print its link to a terminal or with --json.
+    Both start the console, and print its link to a terminal or with --json. While it runs, `up` says when a fault
+    begins and ends. The servers' log is DIR/log/up.log; --verbose prints it too.
 
     Each server is a separate process, with its process id in DIR/run: kill -9 or kill -STOP simulates a failure. Ctrl-C
     stops all servers in order; so does closing the terminal, or `threefold down` in another one.
@@ -102,3 +104,4 @@ class UpOptions(Options, work="run:up"):
             metavar="STORE",
         ),
     ] = None
+    verbose: Verbose = False

@@ -21,10 +21,11 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.foreground import renew_sheet
 from threefold.cli.up.production import ProductionCheck
+from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import missing_lines
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.system_status import SystemStatus
 from threefold.service.notify import notify_ready
 from threefold.setup.existing_primary import ExistingPrimary
 from threefold.setup.home import Home
@@ -37,7 +38,6 @@ from threefold.supervisor.restarts import RestartCallbacks
 from threefold.supervisor.schedule import Schedule
 from threefold.supervisor.stack import Stack
 from threefold.supervisor.up_lock import AS_SERVICE
-from threefold.workflows.status.collector import open_for_status, read_status
 from threefold.workflows.status.setup_list import SetupItem, setup_list
 
 
@@ -52,6 +52,7 @@ class OwnPrimary:
     lists_setup: bool = True  # end the report with what the system still needs
     prepare: Callable[[Stack], Awaitable[None]] | None = None  # a last step before the report
     take_over: bool = False  # make the database production, even if it is a copy or was replaced
+    installs: bool = False  # the services are installed after the report
     _people: dict[str, Any] = field(default_factory=dict, init=False)  # the CRM's users, with links that enrol devices
 
     @property
@@ -59,7 +60,7 @@ class OwnPrimary:
         return RestartCallbacks(self.output.warn, self.output.note)
 
     def announce_stores(self, stack: Stack) -> None:  # noqa: ARG002 - this folder always has three
-        self.output.note("starting three storage servers")
+        self.output.detail("starting three storage servers")
 
     async def reach(self, stack: Stack) -> None:
         await stack.recover_primary(self.recover, self.output.note)
@@ -76,7 +77,7 @@ class OwnPrimary:
         ) as production:
             if not is_new:
                 await production.look()
-            note("starting the DRaaS server")
+            note("starting the protection")
             await stack.start_standby()
             await production.during(stack.start_protect())
         if started := await start_agents(stack, self.agents, self.reports):
@@ -105,7 +106,8 @@ class OwnPrimary:
         links = await console.facts()
         port = stack.primary.place.port
         crm = home.settings.crm if runs_crm(home.settings) else None
-        setup = setup_list(home.settings, await _protection(home)) if self.lists_setup else []
+        status = await _status(home) if self.lists_setup else None
+        setup = setup_list(home.settings, status.protection if status else None) if self.lists_setup else []
         facts = {
             "primary": {"port": port, "user": "postgres", "password_file": home.folder / "secrets/postgres.password"},
             "stores": {store.name: store.endpoint for store in home.settings.store},
@@ -117,16 +119,17 @@ class OwnPrimary:
             "setup": [item.record() for item in setup],
         }
         notify_ready()
-        output.result(
+        output.report(
             facts,
             "",
             "[bold green]Everything is running.[/]",
+            *(state_lines(status, output) if status else ()),
             *map(escape, console.lines(links)),
             *_crm_lines(home, people),
-            *_plan_lines(home),
-            *_command_lines(home, port),
-            "",
-            *missing_lines(setup),
+            *([*_plan_lines(home), *_psql_lines(home, port)] if output.verbose or not self.lists_setup else ()),
+            "To see the state: threefold status" + ("" if self.lists_setup else f" --config {quoted(home.config)}"),
+            f"To stop everything, press Ctrl-C, or run: threefold down {quoted(home.folder)}",
+            *missing_lines([item for item in setup if not (item.key == "reboot" and self.installs)]),
         )
         return setup
 
@@ -136,22 +139,17 @@ class OwnPrimary:
         raise Unavailable(await stack.wait_for_failure(), hint=STOPPED_HINT)
 
 
-def _command_lines(home: Home, port: int) -> list[str]:
+def _psql_lines(home: Home, port: int) -> list[str]:
     password = quoted(home.folder / "secrets/postgres.password")
     return [
         f"To connect to PostgreSQL, on port {port}:",
         f"  PGPASSWORD=$(cat {password}) psql -h 127.0.0.1 -p {port} -U postgres",
-        "To see the status, in another terminal:",
-        f"  threefold status --config {quoted(home.config)}",
-        "To stop everything: Ctrl-C, or in another terminal:",
-        f"  threefold down {quoted(home.folder)}",
     ]
 
 
-async def _protection(home: Home) -> ProtectionStatus | None:
+async def _status(home: Home) -> SystemStatus | None:
     with suppress(ThreefoldError):
-        async with open_for_status(home.settings, None) as parts:
-            return (await read_status(parts, used_s=0)).protection
+        return await measure(home, settle=True)
     return None
 
 
@@ -177,7 +175,7 @@ async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
     if await asyncio.to_thread(stack.primary.crm_is_empty):
         output.note("creating the CRM's tables and a sample company")
         people = await stack.run("crm sample")
-        output.note("starting the CRM")
+        output.detail("starting the CRM")
         await stack.start_crm()
         return {} if AS_SERVICE in os.environ else people  # the links would stay in the journal
     output.note("starting the CRM")

@@ -6,7 +6,6 @@ import asyncio
 import shlex
 from collections.abc import Coroutine
 from contextlib import suppress
-from textwrap import fill
 from typing import Any, Final, Self
 
 from rich.markup import escape
@@ -23,7 +22,6 @@ from threefold.kernel.tasks import cancel_and_wait
 from threefold.setup.home import Home
 from threefold.workflows.production import choose_as_production, decide_open_fork, standing_reason, withdraw_choice
 
-_WIDTH: Final = 70  # after "warning: "
 _POLL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0
 _QUESTION: Final = "Type 'take over' to make this database production, or press Enter to leave it: "
@@ -130,8 +128,7 @@ class ProductionCheck:
         hint = self._rehearsal_hint() if judgement.is_rehearsal else reason.remedy
         if may_ask(self._output):
             rehearsal = "\nAs a rehearsal, it is complete: leave it." if judgement.is_rehearsal else ""
-            lines = f"{reason.text}.\n{_CONSEQUENCE}{rehearsal}".splitlines()
-            self._output.warn(escape("\n".join(fill(each, _WIDTH) for each in lines)))
+            self._output.warn(escape(f"{reason.text}.\n{_CONSEQUENCE}{rehearsal}"))
             if await answer_to(_QUESTION) == "take over":
                 await self._choose(await self._judge() or judgement)
                 return

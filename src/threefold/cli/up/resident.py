@@ -131,4 +131,4 @@ def _report_end(state: UpState) -> None:
     command = python_command("threefold.cli.up.stopped", str(state.home.folder), flags=["-P"])
     with suppress(OSError, ValueError), start_child(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         facts, lines = json.loads(child.communicate(state.dsn.encode())[0])
-    state.output.result(facts, *lines)
+    state.output.report(facts, *lines)

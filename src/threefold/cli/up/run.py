@@ -19,6 +19,7 @@ from threefold.kernel.child_process import start_child
 from threefold.kernel.errors import BadInput, Refused
 from threefold.service.folder_services import running_services, stopped_services
 from threefold.service.sudo import as_root
+from threefold.service.systemctl import systemd_runs
 from threefold.setup.home import Home
 from threefold.supervisor import hand_over
 from threefold.supervisor.preflight import refusal
@@ -66,7 +67,14 @@ def _run_servers(home: Home, given: UpOptions, lock: HeldLock) -> Installer:
     output = given.output
     installer = Installer(home, output, requested=given.service)
     if home.owns_primary and not given.stores_only:
-        primary = OwnPrimary(output, given.recover, given.agent or (), _stays(given, home), take_over=given.take_over)
+        primary = OwnPrimary(
+            output,
+            given.recover,
+            given.agent or (),
+            _stays(given, home),
+            take_over=given.take_over,
+            installs=given.service and systemd_runs(),
+        )
         work = partial(
             bring_up,
             primary=primary,
@@ -103,7 +111,7 @@ def _beside_services(home: Home, given: UpOptions, services: list[str]) -> None:
 
         existing.beside_services(home, given, services)
         return
-    given.output.result(
+    given.output.report(
         {"services": services},
         f"systemd already runs {escape(folder)}, so nothing was started.",
         "  the services:  threefold service list",
@@ -121,8 +129,7 @@ def _start_the_rest(home: Home, given: UpOptions) -> None:
             f"not running: {', '.join(stopped)}. To start them: threefold {escape(shlex.join(arguments))}"
         )
         return
-    formats = ["--json"] * given.output.as_json + ["--quiet"] * given.output.quiet
-    if code := start_child(as_root([*arguments, *formats])).wait():
+    if code := start_child(as_root([*arguments, *given.output.options])).wait():
         sys.exit(code)
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import subprocess
-import textwrap
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import Final
 
 from rich.markup import escape
@@ -27,11 +27,12 @@ _QUESTION: Final = "Install the services now, so that Threefold survives a reboo
 def missing_lines(items: Sequence[SetupItem]) -> Iterator[str]:
     """The end of the report: the entries that are not done, each with its command."""
     if missing := [item for item in items if not item.done]:
+        yield ""
         yield "[bold yellow]Still to do[/] before you leave it alone:"
-    for item in missing:
-        yield from map(escape, textwrap.wrap(item.text, 80, initial_indent="- ", subsequent_indent="  "))
-        yield from [f"    {escape(item.command)}"] if item.command else []
-    yield from [""] if missing else []
+    for command, alike in groupby(missing, key=lambda item: item.command):
+        yield from (f"- {escape(item.text)}" for item in alike)
+        if command:
+            yield f"  {escape(command)}"
 
 
 class Installer:
@@ -39,8 +40,7 @@ class Installer:
 
     def __init__(self, home: Home, output: Output, *, requested: bool) -> None:
         """Prepare `threefold service install` for the folder. ``requested`` says that --service was given."""
-        formats = ["--json"] * output.as_json + ["--quiet"] * output.quiet
-        self._arguments = ["service", "install", str(home.folder), *formats]
+        self._arguments = ["service", "install", str(home.folder), *output.options]
         self._output = output
         self._requested = requested
         self._process: subprocess.Popen[bytes] | None = None

@@ -10,6 +10,11 @@ from threefold.kernel.words import together
 
 # Stored and published texts keep their terms, because other releases and the users' programs read them.
 _PLAIN: Final = (
+    (r"(?P<keep>(\S+) (does not answer|is unavailable)) \(\2 cannot be reached\)", r"\g<keep>"),
+    (r"; Is the server running [^?]*\?", ""),
+    (r"is not voting", "does not count for commits"),
+    (r"^RPO > 0: ", ""),
+    (r"the guard lets work go on(?= when)", "work goes on unprotected"),
     (r"no DRaaS server is connected", "Threefold is not connected"),
     (r"no DRaaS server has protected", "Threefold has not protected"),
     (r"commits wait until one runs", "commits wait until it runs"),

@@ -265,7 +265,9 @@ def _with(assessment: Assessment, reasons: Sequence[Finding]) -> Assessment:
 def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Assessment:
     """Finish an assessment: say whether users can still save, and put this setup's commands into the hints."""
     goes_on = core.only is None and guard_stands_in(core.commits.problems)
-    reasons = tuple(_for_user(each, around.setup) for each in (_going_on if goes_on else iter)(assessment.reasons))
+    reasons = tuple(
+        with_users_commands(each, around.setup) for each in (_going_on if goes_on else iter)(assessment.reasons)
+    )
     waits = [each for each in reasons if _says_that_commits_wait(each)]
     # With a managed source, the application commits elsewhere.
     stopped = bool(waits) and core.only is None and _only_stores_confirm(core) and around.copy is None
@@ -309,7 +311,7 @@ def _way_out(commits: Commits, setup: Setup) -> str:
     return f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}\n{setup.way_out}"
 
 
-def _for_user(reason: Finding, setup: Setup) -> Finding:
+def with_users_commands(reason: Finding, setup: Setup) -> Finding:
     """Replace the commands in a reason's hint by those with which this user starts the DRaaS server and the agent."""
     hint = _PROTECT.sub(lambda found: setup.protect or found[0], reason.remedy)
     return replace(reason, remedy=_FILES_AGENT.sub(lambda found: setup.files or found[0], hint))

@@ -41,6 +41,7 @@ from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.operations.monitoring.source_fault import SourceFault
 from threefold.operations.monitoring.start_grace import StartGrace
+from threefold.operations.monitoring.state_log import StateLog
 from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.monitoring.writable_servers import WritableServers
 
@@ -83,6 +84,7 @@ class SystemMonitor:
         self.facts = SlowFacts(clock)
         self._losses = LossWatch(report)
         self._servers = WritableServers()
+        self._state_log = StateLog(report)
         self._debouncer = faults.Debouncer()
         self._evaluated_at = clock.monotonic()
         self._was_not_production = False
@@ -135,6 +137,7 @@ class SystemMonitor:
             await self._read_beacon()
             await self._wake_leader()
             condition = self._evaluate()
+            self._state_log.observe(condition)
             if self.notifier.channels:
                 self._notify(condition)
 

@@ -34,8 +34,12 @@ def outlook_by_leader(
 
 def basis(outlook: Outlook) -> list[str]:
     """State the sizes and the rates on which the estimate rests."""
-    unknown = [f"Without the files of {name}: their size is unknown." for name in outlook.unknown_sets]
-    return [f"{sizes_text(outlook.sizes)}.", *unknown, *rates_sentences(outlook.rates, outlook.sizes)]
+    return [f"{sizes_text(outlook.sizes)}.", *unsized_sets(outlook), *rates_sentences(outlook.rates, outlook.sizes)]
+
+
+def unsized_sets(outlook: Outlook) -> list[str]:
+    """Name the sets of files that the estimate leaves out."""
+    return [f"Without the files of {name}: their size is unknown." for name in outlook.unknown_sets]
 
 
 def long_log(outlook: Outlook) -> str:

@@ -94,7 +94,7 @@ def state_text(assessment: Assessment) -> str:
 
 def protected_text(status: ProtectionStatus) -> str:
     """What is true of a system without a fault."""
-    accepted = _except_accepted(status)
+    accepted = except_accepted(status)
     if status.files and not status.applications:
         return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)}){accepted}"
     names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
@@ -121,7 +121,7 @@ def accepted_lines(status: ProtectionStatus) -> list[str]:
     return [*findings, *of_sets, *(f"{each.key}, accepted: {each.text}" for each in status.left_out if each.accepted)]
 
 
-def _except_accepted(status: ProtectionStatus) -> str:
+def except_accepted(status: ProtectionStatus) -> str:
     return ", except the accepted gaps" if accepted_lines(status) else ""
 
 
@@ -154,7 +154,7 @@ def rpo_text(status: ProtectionStatus) -> str:
     if status.assessment.protected and not status.applications:
         if any(each.kind == "unlogged-tables" for each in status.assessment.reasons):
             return "0 for ordinary tables: the rows of unlogged ones would be lost"
-        return f"0: no confirmed change would be lost{_except_accepted(status)}"
+        return f"0: no confirmed change would be lost{except_accepted(status)}"
     if status.assessment.goes_on:
         return "all that was saved since work went on unprotected"
     rpo = database_rpo_text(status)

@@ -1,0 +1,174 @@
+"""The default output of `threefold status`, which `threefold up` prints too.
+
+It says whether the system is protected, what a recovery would lose, how long that would take, and what to do. Each
+cause is named once. view.py has the details for ``--verbose``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+from rich.console import RenderableType
+from rich.markup import escape
+
+from threefold.cli.status import view
+from threefold.cli.status.files import COLOURS, gap_lines
+from threefold.cli.status.sites import sites_lines
+from threefold.engine.health.cause_words import plain, what_happened
+from threefold.engine.health.causes import Event, Origin, events_of
+from threefold.engine.health.commit_wait import WAIT
+from threefold.engine.health.protection import Assessment
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Finding
+from threefold.kernel.notes import Doubt, StoreAway
+from threefold.kernel.words import moment, sentence
+from threefold.operations.recovery_time.outlook import Outlook
+from threefold.operations.recovery_time.words import about
+from threefold.operations.status import wording
+from threefold.operations.status.possible_loss import loss_sentence
+from threefold.operations.status.recovery_outlook import long_log, unsized_sets
+from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
+from threefold.operations.status.wording import Line, Tone
+from threefold.postgres.host_choice import Role
+
+# Findings that belong to an outage, and still have a reason or a remedy of their own.
+_ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})
+_ENDS_WITHIN_A_MINUTE: Final = re.compile(r"has waited for (\d+ s|1 min)$")
+
+
+def protection_lines(status: ProtectionStatus, stopped_folder: Path | None = None) -> list[str]:
+    """Say the state, and each cause with its remedy. ``stopped_folder``: the folder whose `threefold up` is stopped."""
+    assessment = status.assessment
+    events = events_of(assessment.reasons)
+    lines = [] if events else [view.headline(status)]
+    for event in events:
+        cause, remedy = _cause(event, assessment), _remedy(event)
+        if stopped_folder is not None and event.origin is Origin.STORES:
+            cause = "`threefold up` is not running, so its stores do not answer"
+            remedy = f"threefold up {quote(str(stopped_folder))}"
+        since = wording.since(event.cause, status.at)
+        lines.append(_further_cause(cause, since) if lines else _headline(status, cause, since))
+        lines += [*_store_reasons(event, status), *_hint(remedy)]
+        for finding in _own_faults(event):
+            lines += [_further_cause(plain(finding.text)), *_hint(finding.remedy)]
+    lines += _way_out(assessment)
+    if not status.standing.reasons:  # otherwise the facts in the stores are those of another server
+        lines += [*view.acceptance_lines(status), *view.fork_lines(status)]
+    return list(dict.fromkeys(lines))
+
+
+def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine: bool = True) -> list[RenderableType]:
+    """Say what a recovery would lose and take, and name the limits that apply.
+
+    ``notes`` arose while the stores were read. ``with_routine`` adds the last snapshot and the last drill.
+    """
+    status = whole.protection
+    if status.standing.reasons:
+        return []
+    origins = {event.origin for event in events_of(status.assessment.reasons)}
+    doubts = list(dict.fromkeys(each.reason or each for each in notes if isinstance(each, Doubt)))
+    lines: list[RenderableType] = [escape(plain(loss_sentence(whole, doubts))), *_time_lines(whole.outlook)]
+    lines += gap_lines(status, plain)
+    lines += [escape(plain(each)) for each in dict.fromkeys(notes) if not _is_said(each, status)]
+    if Origin.STORES in origins and isinstance(whole.points, ThreefoldError):
+        return lines  # the rest is unknown for the same cause
+    lines += view.markup(_snapshot_lines(whole, with_routine=with_routine))
+    if with_routine and status.drills and status.assessment.holds:
+        lines += view.markup(wording.drill_lines(status.drills))
+    lines += view.host_lines([each for each in status.hosts if each.role is Role.UNKNOWN])
+    lines += [*sites_lines(status.sites), *view.mass_change_lines(whole.watcher)]
+    if not origins & {Origin.SERVICE, Origin.DATABASE}:
+        is_starting = not with_routine and not whole.watcher.beacon.trouble
+        faults = [each for each in wording.watcher_lines(whole.watcher) if each.tone is not Tone.GOOD]
+        lines += [] if is_starting else view.markup(faults)
+    return lines
+
+
+def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
+    """Say what users notice, the state, and its first cause."""
+    first, assessment = wording.headline(status), status.assessment
+    alarm = "Work goes on unprotected" if assessment.goes_on else first.alarm
+    assurance = first.text.removesuffix(assessment.reasons[0].text)
+    state = f"[{COLOURS[first.tone]}]{first.state}[/]" + (f" since {since}" if since else "")
+    line = f"{view.title(status)}: {state}: {escape(assurance + cause)}"
+    return f"[bold red]{alarm}.[/] {line}" if alarm else line
+
+
+def _cause(event: Event, assessment: Assessment) -> str:
+    """Say what has happened, and that commits wait unless the headline's alarm does."""
+    has_alarm = assessment.nobody_can_save or assessment.goes_on
+    if not has_alarm and any(each.text.startswith(WAIT) for each in event.findings):
+        return WAIT + what_happened(event).removeprefix(WAIT)
+    return what_happened(event)
+
+
+def _further_cause(cause: str, since: str = "") -> str:
+    return escape(f"- {cause}, since {since}" if since else f"- {cause}")
+
+
+def _remedy(event: Event) -> str:
+    return next((each.remedy for each in event.findings if each.remedy), "")
+
+
+def _hint(remedy: str) -> list[str]:
+    return [f"  [bold]hint:[/] {view.indented(plain(remedy))}"] if remedy else []
+
+
+def _own_faults(event: Event) -> Iterator[Finding]:
+    """Yield the findings of an event that its cause does not fully explain."""
+    for each in event.consequences:
+        is_other_agent = event.origin is Origin.AGENT and each.kind == event.cause.kind
+        if event.origin is None or each.kind in _ALWAYS_SHOWN or is_other_agent:
+            yield each
+
+
+def _store_reasons(event: Event, status: ProtectionStatus) -> list[str]:
+    """Say why the stores of an outage fail, where more is known than that they cannot be reached."""
+    failed = [each for each in status.stores if each.reason and not each.counts and event.origin is Origin.STORES]
+    reasons = (each.reason if each.name in each.reason else f"{each.name}: {each.reason}" for each in failed)
+    return [f"  {escape(plain(each))}" for each in reasons if not each.endswith("cannot be reached")]
+
+
+def _way_out(assessment: Assessment) -> list[str]:
+    """Say how work can go on. If it does so sooner than a person can type, the command for that is left out."""
+    ways = assessment.way_out.splitlines()
+    if ways and _ENDS_WITHIN_A_MINUTE.search(ways[0]):
+        ways = [ways[0], ways[-1]]
+    return [f"  [bold]way out:[/] {escape(plain(each))}" for each in ways]
+
+
+def _is_said(note: str, status: ProtectionStatus) -> bool:
+    """Decide whether the causes or the sentence about the loss already have a note's content."""
+    if isinstance(note, StoreAway):
+        return any(each.name == note.store and not each.answers for each in status.stores)
+    return isinstance(note, Doubt)
+
+
+def _time_lines(outlook: Outlook | None) -> list[str]:
+    """Say how long a recovery would take, and whether a drill has measured its speed."""
+    if outlook is None:
+        return []
+    is_measured = outlook.rates.fixed.drill_at or outlook.rates.snapshot_bytes.drill_at
+    basis = "judging by a drill" if is_measured else "at speeds that no drill has measured here"
+    lines = [f"It would take {about(outlook.seconds.total)}, {basis}.", *map(escape, unsized_sets(outlook))]
+    if outlook.log_too_long:
+        lines += view.markup([Line(Tone.WARNING, lead=long_log(outlook), hint="threefold snapshot")])
+    return lines
+
+
+def _snapshot_lines(whole: SystemStatus, *, with_routine: bool) -> list[Line]:
+    """Name the last snapshot, or what is wrong with the snapshots."""
+    points = whole.points
+    line, pins = wording.snapshot_line(points), wording.pin_lines(points)
+    if isinstance(points, ThreefoldError):
+        return [line]
+    if not points.catalogue.summaries:
+        return pins  # a cause and the sentence about the loss say so
+    if line.tone is not Tone.GOOD:
+        return [line, *pins]
+    last = Line(Tone.GOOD, sentence(f"last snapshot {moment(points.catalogue.summaries[-1].stopped)}"))
+    return [last, *pins] if with_routine else pins

@@ -1,0 +1,104 @@
+"""Selects the lines of the servers' logs that the person at the terminal of `threefold up` should read. Pure.
+
+These are the changes of the system's state, and each other warning or error once. An unknown fault is never left out.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from threefold.engine.health.cause_words import plain
+from threefold.kernel import state_events
+
+_RECORD: Final = re.compile(r"(?P<time>\S+) \[(?P<level>\w+)\] (?P<event>.*?)(?P<fields>(?: \w+=.*)?)")
+_FIELD: Final = re.compile(r""" (\w+)=('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|\S*)""")
+_SUBJECTS: Final = ("store", "set", "to", "key", "file")
+_REASONS: Final = ("what", "reason", "why", "error", "changes")
+# `up` says these itself, in its steps and in its report.
+_OF_THE_START: Final = ("commits do not wait for the stores yet", "this primary is not protected")
+# Each server reports an outage in its own way. Once the protection has worked, a state event names the cause instead.
+_OF_AN_OUTAGE: Final = re.compile(
+    r"^(waiting|trying again|commits no longer wait|unknown whether commits wait|beginning the next epoch)"
+    r"|too few stores answer|no store answers|\d of \d must|cannot connect to the primary"
+)
+_REPEAT_AFTER_S: Final = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """A line for the terminal."""
+
+    text: str
+    is_fault: bool = True
+
+
+@dataclass(slots=True)
+class News:
+    """Turns log lines in the format ``pretty`` into messages. ``known``: warnings that `up` prints itself."""
+
+    known: frozenset[str] = frozenset()
+    _has_worked: bool = False
+    _in_outage: bool = False
+    _said_at: dict[str, float] = field(default_factory=dict)
+
+    def of(self, line: str, now: float) -> Message | None:
+        """Return the message for a line, or None if it belongs only in the log. ``now`` is a monotonic time."""
+        record = _RECORD.fullmatch(line)
+        if record is None:
+            is_warning = line.startswith("warning: ")
+            return self._once(line.removeprefix("warning: "), {}, now) if is_warning else None
+        event, fields = record["event"], _fields(record["fields"])
+        if change := self._change_of_state(event, fields):
+            return Message(f"{record['time']} {plain(change.text)}", change.is_fault)
+        ends_process = "exit_code" in fields  # the supervisor reports that
+        if record["level"] in {"debug", "info"} or ends_process or event in _OF_THE_START:
+            return None
+        is_loss = "spool" in line or "this disk alone" in event
+        if self._has_worked and _OF_AN_OUTAGE.search(event + record["fields"]) and not is_loss:
+            return None
+        return self._once(event, fields, now)
+
+    def _change_of_state(self, event: str, fields: dict[str, str]) -> Message | None:
+        """Word a state event. That the protection works is news only after an outage."""
+        store, reason = fields.get("store", ""), fields.get("reason", "")
+        if event == state_events.STORE_FAILED:
+            return Message(f"store {store} is unavailable ({reason})")
+        if event == state_events.STORE_RETURNED:
+            return Message(f"store {store} is available again", is_fault=False)
+        if event in state_events.OUTAGES:
+            is_first = not self._in_outage
+            self._in_outage = True
+            return Message(f"{event}: {reason}\nhint: threefold status" if is_first else event)
+        if event != state_events.WORKS:
+            return None
+        message = Message(f"{event} again", is_fault=False) if self._in_outage else None
+        self._has_worked = True
+        self._in_outage = False
+        return message
+
+    def _once(self, event: str, fields: dict[str, str], now: float) -> Message | None:
+        """Word a warning, unless a server has given the same one within the last hour."""
+        subjects = ", ".join(fields[name] for name in _SUBJECTS if fields.get(name))
+        reasons = [fields[name] for name in _REASONS if fields.get(name)]
+        text = ": ".join([f"{event} ({subjects})" if subjects else event, *reasons])
+        if hint := fields.get("hint") or fields.get("command"):
+            text += f"\nhint: {hint}"
+        self._said_at = {said: at for said, at in self._said_at.items() if now - at < _REPEAT_AFTER_S}
+        if event in self.known or text in self._said_at:
+            return None
+        self._said_at[text] = now
+        return Message(plain(text))
+
+
+def _fields(text: str) -> dict[str, str]:
+    """Read the ``name=value`` pairs of a log line. A value with spaces is quoted as in Python."""
+    fields = dict(_FIELD.findall(text))
+    for name, value in fields.items():
+        if value.startswith(("'", '"')):
+            with suppress(ValueError, SyntaxError):
+                fields[name] = str(ast.literal_eval(value))
+    return fields

@@ -1,0 +1,11 @@
+"""The log events that say how a system's state has changed. Its monitor writes them, and `threefold up` reads them."""
+
+from typing import Final
+
+WORKS: Final = "the protection works"
+INTERRUPTED: Final = "the protection is interrupted"
+NOBODY_CAN_SAVE: Final = "nobody can save"
+GOES_ON: Final = "work goes on unprotected"
+OUTAGES: Final = (INTERRUPTED, NOBODY_CAN_SAVE, GOES_ON)  # each is worse than the one before
+STORE_FAILED: Final = "a store is unavailable"
+STORE_RETURNED: Final = "a store is available again"

@@ -1,0 +1,62 @@
+"""Logs when a store fails or an outage begins, and when that is over. `threefold up` shows these events. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from threefold.engine.health.cause_words import what_happened
+from threefold.engine.health.causes import events_of
+from threefold.kernel import state_events
+from threefold.kernel.report import Report
+from threefold.operations.monitoring.condition import Condition
+
+
+class StateLog:
+    """Logs a change that two observations in a row have shown.
+
+    Only what has worked in this process can fail, so a set-up logs no fault.
+    """
+
+    def __init__(self, report: Report) -> None:
+        self._report = report
+        self._previous: object = None
+        self._outage: str | None = None  # "" while the protection works, and None until it has
+        self._stores_work: dict[str, bool] = {}
+
+    def observe(self, condition: Condition) -> None:
+        """Compare the condition with what was logged last."""
+        state = condition.assessment
+        outages = [event for event in events_of(state.reasons) if event.is_outage]
+        problems = condition.store_problems or {}
+        seen = (bool(outages), state.goes_on, [name for name, problem in problems.items() if problem])
+        has_lasted = seen == self._previous
+        self._previous = seen
+        for name in (name for name, problem in problems.items() if not problem):
+            self._stores_work.setdefault(name, True)
+
+        if not outages and (has_lasted or self._outage is None):
+            self._log_working(problems)
+        elif outages and has_lasted and self._outage is not None:
+            event = state_events.NOBODY_CAN_SAVE if state.nobody_can_save else state_events.INTERRUPTED
+            self._log_outage(state_events.GOES_ON if state.goes_on else event, "; ".join(map(what_happened, outages)))
+
+    def _log_outage(self, event: str, reason: str) -> None:
+        """Log the beginning of an outage, and each time that it gets worse."""
+        order = ("", *state_events.OUTAGES)
+        if order.index(event) > order.index(self._outage or ""):
+            self._outage = event
+            self._report(event, level="error", reason=reason)
+
+    def _log_working(self, problems: Mapping[str, str]) -> None:
+        """Log that the protection works, and each store that has failed or returned."""
+        ends_outage = bool(self._outage)
+        if self._outage != "":
+            self._outage = ""
+            self._report(state_events.WORKS)
+        for name, problem in problems.items():
+            worked = self._stores_work.get(name)
+            self._stores_work[name] = not problem
+            if problem and (worked or ends_outage):
+                self._report(state_events.STORE_FAILED, level="warning", store=name, reason=problem)
+            elif not problem and not worked and not ends_outage:
+                self._report(state_events.STORE_RETURNED, store=name)

@@ -1,0 +1,118 @@
+"""The default output of `threefold status` names each cause once, in plain words, and hides no fault."""
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.plain_output import assert_plain, unwrapped
+from tests.support.statuses import NOW, status_of
+from threefold.cli.shared.output import Output
+from threefold.cli.status import summary
+from threefold.engine.health.active_site import GUARD_SESSION
+from threefold.engine.health.commit_wait import GOES_ON, Effect, commit_finding
+from threefold.engine.health.files_condition import SetCondition
+from threefold.engine.health.judgement import Core, Setup, Surroundings, degraded, judge
+from threefold.engine.health.protection import Commits, LeaderSeen
+from threefold.engine.undo.alerts.beacon import WatchState
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.notes import Doubt, StoreAway
+from threefold.operations.recovery_time.estimate import DEFAULT_RATES
+from threefold.operations.recovery_time.outlook import Outlook
+from threefold.operations.status.system_status import SystemStatus
+from threefold.operations.status.watcher import Watcher
+
+ALL = ("S1", "S2", "S3")
+STOPPED = LeaderSeen("stopped", "", 30.0)
+ABSENT = commit_finding(
+    Effect.BLOCKED, "commits wait: no DRaaS server is connected to the primary", "threefold protect"
+)
+GOING_ON = Commits((commit_finding(Effect.UNCONFIRMED, GOES_ON, ""),))
+NO_LOSS = "would lose no confirmed change"
+
+
+def points_with(snapshots):
+    summaries = [SimpleNamespace(stopped=NOW, size=1, damaged_pages=())] * snapshots
+    return SimpleNamespace(extent=None, catalogue=SimpleNamespace(summaries=summaries, lost_pins=list))
+
+
+def stopped(limit_s):
+    status = status_of(seen=STOPPED, commits=Commits((ABSENT,), guard=GUARD_SESSION))
+    core = Core(status.commits, STOPPED, status.stores)
+    return replace(status, assessment=judge(core, Surroundings(Setup(limit_s, "threefold up dr"))).whole)
+
+
+@pytest.fixture
+def printed(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+
+    def show(status, notes=(), *, snapshots=1, folder=None):
+        watcher = Watcher("watching", "", [], WatchState(""))
+        outlook = Outlook(SimpleNamespace(total=90), None, DEFAULT_RATES, (), None, False)
+        whole = SystemStatus(status, points_with(snapshots), watcher, outlook if snapshots else None)
+        if not any(each.answers for each in status.stores):
+            whole = SystemStatus(status, Unavailable("too few stores answer"), watcher)
+        Output().report({}, *summary.protection_lines(status, folder), *summary.other_lines(whole, notes))
+        text = capsys.readouterr().out
+        assert_plain(text, max_lines=None if status.assessment.reasons else 12)
+        return unwrapped(text)
+
+    return show
+
+
+def test_a_healthy_system_gets_its_state_its_loss_its_time_and_its_limit(printed):
+    text = printed(status_of())
+    assert text.startswith("crm at north: protected")
+    assert all(each in text for each in (NO_LOSS, "about 1 min 30 s", "no drill has measured", "Files outside"))
+
+
+@pytest.mark.parametrize(
+    ("status", "cause", "loss"),
+    [
+        (status_of(silent=("S3",), reason="S3 cannot be reached"), "S3", NO_LOSS),
+        (status_of(silent=ALL), "S1, S2 and S3 are unavailable", "is unknown"),
+        (status_of(silent=ALL, commits=GOING_ON), "S1, S2 and S3 are unavailable", "may lose all that was saved"),
+        (stopped(10), "Threefold was stopped", "is unknown"),
+        (status_of(commits=Commits(None, "Connection refused")), "cannot query PostgreSQL", "is unknown"),
+    ],
+)
+def test_a_common_fault_has_one_cause_and_one_hint(printed, status, cause, loss):
+    away = [StoreAway(f"{each.name} is away").about(each.name) for each in status.stores if not each.answers]
+    text = printed(status, away)
+    assert (text.count(cause), text.count("hint:")) == (1, 1)
+    assert text.index(cause) < text.index("hint:") < text.index(loss)
+
+
+def test_the_command_to_go_on_is_shown_unless_work_goes_on_within_a_minute(printed):
+    assert "--now" not in printed(stopped(30))
+    assert all("--now" in printed(stopped(limit_s)) for limit_s in (90, 3600, None))
+
+
+def test_an_outage_hides_neither_another_fault_nor_the_stores_reason(printed):
+    status = status_of(silent=ALL, reason="certificate has expired")
+    loss = Finding("loss/1", Severity.WARNING, "3 commits are only in the stores", "threefold list")
+    text = printed(replace(status, assessment=degraded(status.assessment, [loss])))
+    assert all(each in text for each in (loss.cause, loss.remedy, "S2: certificate has expired"))
+
+
+def test_a_stopped_up_is_the_cause_of_its_silent_stores(printed):
+    assert "do not answer hint: threefold up /dr" in printed(status_of(silent=ALL), folder=Path("/dr"))
+
+
+def test_a_note_is_shown_with_its_remedy(printed):
+    note = Finding("sheet-outdated", Severity.NOTE, "the printed sheet is outdated", "threefold keys sheet")
+    assert f"{note.cause} hint: {note.remedy}" in printed(status_of(notes=(note,)))
+
+
+@pytest.mark.parametrize(("rpo_s", "loss"), [(0, NO_LOSS), (20, "of the last 20 s in docs"), (None, "files of docs")])
+def test_the_loss_includes_the_files(printed, rpo_s, loss):
+    files = SetCondition(SimpleNamespace(name="docs"), True, {}, rpo_s=rpo_s)
+    assert loss in printed(status_of(files=(files,)))
+
+
+def test_nothing_is_promised_without_a_snapshot_or_against_the_stores_doubt(printed):
+    assert "No recovery is possible" in printed(status_of(), snapshots=0)
+    text = printed(status_of(), [Doubt("the guard ...").because("work went on since noon")] * 2)
+    assert (text.count("since noon"), NO_LOSS in text) == (1, False)
