@@ -17,6 +17,7 @@ from threefold.assembly.bootstrap.crm_plugin import INSTALL_HINT, runs_crm
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold.kernel.notes import Detail
+from threefold.kernel.planned import SetUpMark
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.supervisor.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.supervisor.restarts import RestartCallbacks, beside
@@ -75,6 +76,7 @@ async def bring_up(
         reports.warn(
             f"the settings have [crm], but the CRM is not installed, so it is not started (hint: {INSTALL_HINT})"
         )
+    SetUpMark(stack.home.folder, SystemClock()).begin()
     await primary.protect(stack)
     schedule = None
     if not (AS_SERVICE in os.environ and stack.home.owns_primary):  # the services have timers

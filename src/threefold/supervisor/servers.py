@@ -17,6 +17,7 @@ from typing import Any
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.planned import SetUpMark
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor.command_output import CommandOutput
@@ -208,7 +209,14 @@ class Servers:
         """
         output = CommandOutput(verb, note)
         command = [*verb.split(), *arguments, "--json", "--config", str(self.home.config)]
-        child = await start(verb, ["threefold", *command], output.add, environment=environment)
+        set_up = SetUpMark(self.home.folder, self._clock)
+
+        def on_line(process: str, line: str) -> None:
+            output.add(process, line)
+            if verb == "snapshot":  # the first one can take hours
+                set_up.extend()
+
+        child = await start(verb, ["threefold", *command], on_line, environment=environment)
         self._watchdog.watch(child, SLOW_TIMEOUT_S)
         name = verb.replace(" ", "-")
         try:

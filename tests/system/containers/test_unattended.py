@@ -89,6 +89,7 @@ class Site:
         self.here.reboot()
         self.here.order()
         self.here.wait_until_protected()
+        assert "fault_began" not in "".join(self.alerts()), "a set-up and a reboot are no faults"
         assert self.here.root(f"stat -c %U /proc/{self.here.pid(PROTECT)}/") == USER
         setup = self.here.result("threefold up dr")["setup"]
         assert {each["key"] for each in setup if each["done"]} == {"reboot", "alerts"}
@@ -164,7 +165,7 @@ def test_with_forever_nothing_is_confirmed_without_two_stores(here: Machine) -> 
     with here.uploading():
         here.user("threefold service restart dr")
         here.progress()
-        assert "has ended" not in "".join(site.alerts()[alerts:]), "a restart is no fault"
+        assert "fault_began" not in "".join(site.alerts()[alerts:]), "a restart is no fault"
         with site.stores_cut_off():
             _until_a_commit_waits(here, 2)
             confirmed = len(here.confirmed)

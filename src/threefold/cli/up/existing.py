@@ -43,6 +43,7 @@ from threefold.engine.health.recognition import recognise
 from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.planned import SetUpMark
 from threefold.operations.status.json_form import status_json
 from threefold.service.folder_services import user_for
 from threefold.service.systemctl import systemd_runs
@@ -376,6 +377,7 @@ class ExistingPrimarySteps:
             if schedule:
                 schedule.done("snapshot")
         except ThreefoldError as error:
+            SetUpMark(self._home.folder, self._clock).remove()
             if schedule:
                 schedule.failed("snapshot", error)
             else:
