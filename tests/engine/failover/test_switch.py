@@ -12,7 +12,7 @@ import pytest
 from tests.support.sites.protect_process import SYNC, commit_clients, until
 from tests.support.sites.two_sites import AWAY, HOME, THIRD, TwoSites, steps_of, took, two_sites
 from tests.support.waiting import HANG_S
-from threefold.assembly.bootstrap.undo import live_database
+from threefold.assembly.bootstrap.live_database import live_database
 
 PLANNED = ["ordered", "stopped", "fenced", "promoting", "serving"]
 

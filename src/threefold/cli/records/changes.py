@@ -9,10 +9,11 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.cli.records.common import ask, command_options, local_moment
+from threefold.cli.records.common import ask, local_moment
 from threefold.cli.records.options import (
     ChangesOptions,
 )
+from threefold.cli.records.repeated_options import command_options
 from threefold.engine.undo.log.table_counts import describe_counts
 from threefold.engine.undo.results import ChangeList, ChangeSummary
 from threefold.engine.undo.service import RecordsService

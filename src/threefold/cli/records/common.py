@@ -1,10 +1,9 @@
-"""What the verbs of `threefold records` share: running a question, moments, and options for printed commands."""
+"""What the verbs of `threefold records` share: running a question, and reading moments."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import shlex
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -19,13 +18,12 @@ from threefold.assembly.bootstrap.undo import open_records
 from threefold.cli.records.login import LoginDialogue
 from threefold.cli.records.options import RecordsOptions
 from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
-from threefold.cli.shared.find_settings import find_settings
 from threefold.engine.undo.moments import parse_moment
 from threefold.engine.undo.results import AuditEntry
 from threefold.engine.undo.role_login import NeedsLogin, RoleLogin
 from threefold.engine.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.kernel.wrapped_keys import Opener
 from threefold.kernel.zones import check_not_repeated
@@ -112,24 +110,3 @@ def _local_zone() -> tzinfo | None:
         with Path("/etc/localtime").open("rb") as file:
             return ZoneInfo.from_file(file)
     return None
-
-
-def command_options(given: RecordsOptions) -> str:
-    """The options that the next command needs again, each after a blank."""
-    words = ["--database", given.database] if given.database else []
-    if given.role:
-        words += ["--role", given.role]
-    if given.config != _default_config():
-        words += ["--config", str(given.config)]
-    if given.passphrase_file:
-        words += ["--passphrase-file", str(given.passphrase_file)]
-    for file in given.share_file or ():
-        words += ["--share-file", str(file)]
-    return "".join(f" {shlex.quote(word)}" for word in words)
-
-
-def _default_config() -> Path | None:
-    try:
-        return Path(os.environ.get("THREEFOLD_CONFIG") or find_settings(Path()))
-    except BadInput:
-        return None

@@ -5,13 +5,14 @@ from __future__ import annotations
 from dataclasses import asdict
 
 from threefold.cli.records import view as records_view
-from threefold.cli.records.common import ask, command_options, local_moment
+from threefold.cli.records.common import ask, local_moment
 from threefold.cli.records.options import (
     FindOptions,
     HistoryOptions,
     RestoreOptions,
     UndoOptions,
 )
+from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import user_at_host
 from threefold.engine.undo.command import command_words
 from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest

@@ -9,16 +9,16 @@ from typing import Final
 
 from threefold.assembly.bootstrap.alerts import channels_of, check_secrets
 from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.live_database import audit_trail, live_database
 from threefold.assembly.bootstrap.prices import terms_of
-from threefold.assembly.bootstrap.undo import audit_trail, live_database
 from threefold.assembly.settings.sections import load
-from threefold.cli.records.common import command_options
 from threefold.cli.records.options import (
     WatchOptions,
 )
+from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
 from threefold.engine.undo.alerts.rules import AlertRules
-from threefold.engine.undo.alerts.watcher import WatchHealth, WatchSetup, watch_log
+from threefold.engine.undo.alerts.watcher import WATCHING, WatchHealth, WatchSetup, watch_log
 from threefold.engine.undo.role_login import RoleLogin
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
@@ -26,7 +26,6 @@ from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.channels import MassChangeSender
 from threefold.operations.monitoring.endpoint import serve_metrics
-from threefold.operations.monitoring.system_metrics import WATCHING
 
 _NICENESS: Final = 10
 

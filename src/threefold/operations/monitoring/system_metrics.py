@@ -48,7 +48,6 @@ UPGRADE_AGE = Metric("threefold_upgrade_age_seconds", "How long an upgrade of Po
 UPGRADE_MAX_AGE = Metric("threefold_upgrade_max_age_seconds", "[alerts] max_upgrade_age.")
 FAILING_CHANNELS = Metric("threefold_alert_receivers_failing", "Receivers that do not accept a message about a fault.")
 STANDBY_READY = Metric("threefold_standby_ready", "1 if the site's standby can take over, or the site is active.")
-WATCHING = Metric("threefold_watcher_up", "1 if the watcher has recently checked the log for mass changes.")
 
 
 def of_condition(condition: Condition) -> Iterator[Sample]:

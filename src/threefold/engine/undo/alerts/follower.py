@@ -9,18 +9,19 @@ lags behind the log, so the follower then reads on until two stores show no furt
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
-from itertools import cycle
+from itertools import cycle, dropwhile
 from typing import Final
 
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader, sequence
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.undo.alerts.primary_end import PrimaryEnd
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.storage.quorum.bundles import read_bundles
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
@@ -38,18 +39,36 @@ _MAX_SLOTS_AT_ONCE: Final = 16
 _MIN_BUNDLED_BYTES: Final = 8192
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _FollowedLog:
-    """An `OpenLog` for an extent that the follower has already found, so that opening it costs no request."""
+    """An `OpenLog` for an extent that the follower has already found, so that opening it costs no request.
+
+    ``dropped`` has the positions of the recent entries that the follower has removed from the extent.
+    """
 
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
     clock: Clock
     extent: Extent
+    dropped: range = range(0)
+    _whole: Extent | None = None
 
-    def read(self, start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
+    async def read(self, start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
         """Read the WAL from ``start`` to ``end`` from the stores, in pieces with their timeline and position."""
-        return read_wal(self.stores, self.keyring, self.clock, self.extent, start=start, end=end, may_stop=may_stop)
+        needs_dropped = start < self.dropped.stop and self.dropped.start < end
+        extent = await self._whole_extent() if needs_dropped else self.extent
+        pieces = read_wal(self.stores, self.keyring, self.clock, extent, start=start, end=end, may_stop=may_stop)
+        async with aclosing(pieces):
+            async for piece in pieces:
+                yield piece
+
+    async def _whole_extent(self) -> Extent:
+        """Open the log again, once, to get the dropped entries. Raises Unavailable if it has another history by now."""
+        if self._whole is None:
+            self._whole = await read_extent(self.stores, self.keyring, self.clock, hurried=True, part=self.extent.part)
+        if self._whole.timeline != self.extent.timeline or self._whole.end < self.extent.end:
+            raise Unavailable("the end of the log has changed during the check", hint="the next check repeats it")
+        return self._whole
 
 
 class LogFollower:
@@ -71,6 +90,7 @@ class LogFollower:
         self._primary, self._read_at = primary, 0.0
         self._stores, self._keyring, self._clock = stores, keyring, clock
         self._extent: Extent | None = None
+        self._dropped = range(0)
         self._beat = (0, 0)
         self._silent_at: float | None = None
         self._turns = cycle(stores.items())
@@ -79,7 +99,7 @@ class LogFollower:
     async def newest(self) -> OpenLog:
         """Return the newest part of the log up to its present end, reading only new entries where that is possible."""
         if self._extent is not None and await self._is_unchanged(self._extent):
-            return _FollowedLog(self._stores, self._keyring, self._clock, self._extent)
+            return _FollowedLog(self._stores, self._keyring, self._clock, self._extent, self._dropped)
         known, self._extent = self._extent, None  # after an error, the log is opened again
         self._read_at, leader = self._clock.monotonic(), await self._read_leader()
         self.idle_s = leader.idle_s if leader else 0.0
@@ -87,12 +107,30 @@ class LogFollower:
             self._extent = await self._extend(known, leader)
         if self._extent is None:
             self._extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True)
-        return _FollowedLog(self._stores, self._keyring, self._clock, self._extent)
+            self._dropped = range(0)
+        return _FollowedLog(self._stores, self._keyring, self._clock, self._extent, self._dropped)
 
     async def earlier(self, part: int) -> OpenLog:
         """Open an earlier part of the log, by its number."""
         extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True, part=part)
         return _FollowedLog(self._stores, self._keyring, self._clock, extent)
+
+    def drop_before(self, position: int) -> None:
+        """Free the entries that a read from ``position`` does not need: a segment's entries take tens of megabytes.
+
+        The last one stays, because the next entry links to it. A read of dropped WAL opens the log again.
+        """
+        if self._extent is None:
+            return
+        found = self._extent.found
+        page = position - position % PAGE_BYTES
+        kept = tuple(dropwhile(lambda entry: entry.header.end <= page, found.recent)) or found.recent[-1:]
+        has_fork = len({entry.header.timeline for entry in found.recent}) > 1  # its entries overlap
+        if has_fork or len(kept) == len(found.recent):
+            return
+        first = self._dropped.start if self._dropped else found.recent[0].header.start
+        self._dropped = range(first, kept[0].header.start)
+        self._extent = replace(self._extent, found=replace(found, recent=kept, tail=found.tail[-len(kept) :]))
 
     def reset(self) -> None:
         """Open the log again next time, with the stores that answer then."""

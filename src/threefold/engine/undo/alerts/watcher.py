@@ -30,6 +30,7 @@ from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.machine_id import this_machine
+from threefold.kernel.metrics import Metric
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import Report
 from threefold.postgres.wal.timeline import parse_history
@@ -45,6 +46,8 @@ _MAX_RETRY_PAUSE_S: Final = 30.0
 _MIN_BEACON_PAUSE_S: Final = 0.5
 _MAX_CHECK_S: Final = 75.0
 _FIRST_LOG_S: Final = 60.0
+
+WATCHING = Metric("threefold_watcher_up", "1 if the watcher has recently checked the log for mass changes.")
 
 # Returns why the delivery failed; empty if all receivers have accepted the alert.
 SendAlert = Callable[[Alert, datetime], Awaitable[str]]
@@ -204,6 +207,7 @@ class _Watcher:
                 await self._scan(await self._follower.earlier(part.number), newest=False)
         if log.extent.part >= state.part:  # a part that has just begun may be missed by one read
             await self._scan(log, newest=True)
+            self._follower.drop_before(state.position)
 
     async def _scan(self, log: OpenLog, *, newest: bool) -> None:
         """Check the unchecked commits in one part of the log. Pruned WAL is skipped with a warning."""
