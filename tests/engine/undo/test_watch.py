@@ -257,6 +257,7 @@ async def test_follower_reads_only_new_entries() -> None:
         async with env.parts() as parts, without_background_writer(env.primary):
             follower = LogFollower(parts.stores, parts.keyring, parts.clock)
             await follower.newest()
+            first = await flushed(env.primary)
 
             def requests() -> int:
                 return sum(each.requests for store in parts.stores.values() for each in store.traffic())
@@ -276,3 +277,8 @@ async def test_follower_reads_only_new_entries() -> None:
                 before, log = requests(), await follower.newest()
                 assert sum([len(data) async for _, _, data in log.read(start, end)]) == end - start
                 assert 0 < requests() - before <= max_requests
+                follower.drop_before(end)
+
+            assert len(log.extent.found.recent) < 256
+            whole = await LogFollower(parts.stores, parts.keyring, parts.clock).newest()
+            assert [each async for each in log.read(first, end)] == [each async for each in whole.read(first, end)]
