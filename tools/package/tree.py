@@ -24,7 +24,7 @@ _READERS = "_wal_readers_*"
 _READERS_FOLDER = "threefold/postgres/wal"
 # The libraries of the packages that debian/control depends on.
 _OF_THE_MACHINE = re.compile(r"(ld-linux.*|lib(c|dl|m|pthread|resolv|rt|util|gcc_s|stdc\+\+|z))\.so\.\d")
-_LICENCE_FILE = re.compile(r"(?i)(licen[cs]e|copying|copyright|notice)")
+_LICENCE_FILE = re.compile(r"(?i)(licen[cs]e|copying|copyright|notice\b|third.party.notice)")
 
 
 def assemble(tree: Path, version: str, cached: Stages) -> None:

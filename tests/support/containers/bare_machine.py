@@ -35,7 +35,8 @@ class BareMachine(Debian):
         super().__init__(net, "", role, bare_machine_image(), "--cap-add=SYS_PTRACE", *mounts)
         assert self.root("find /usr/bin -name 'python*'") == ""
         self.user("ln -s /packages/dist /packages/dist/threefold* .")
-        self.answers = {**key_answers(), "[Pp]assword": "of-the-application", r"(?i)\[y/n\]": "y", r"\]": ""}
+        self.answers = {**key_answers(), "[Pp]assword": "of-the-application", r"database's site\?": "n"}
+        self.answers |= {r"(?i)\[y/n\]": "y", r"\]": ""}
 
     def enter(self, command: str, *, fails: bool = False) -> str:
         """Type a command in the administrator's terminal, and return its output."""

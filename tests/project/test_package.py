@@ -1,0 +1,35 @@
+"""The build of the packages: their order, and the checksums. tests/system/containers installs them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+from tools.package import stages
+from tools.package.formats import debian_version
+
+from tests.support.certificates import system_environment
+
+
+@pytest.mark.skipif(not shutil.which("dpkg"), reason="needs dpkg")
+def test_dpkg_sorts_versions_as_their_commits() -> None:
+    second = "0.3.0.post20270102180333"
+    versions = ["0.3.0+srcffffffff", f"{second}+gffffffff", f"{second}+gffffffff.dirty", f"{second}+2.g00000000"]
+    versions += [f"{second}+10.g00000000", "0.3.0.post20270102180334+g00000000", "0.10.0.post20270102180334+g00000000"]
+    for older, newer in pairwise(map(debian_version, versions)):
+        subprocess.run(["dpkg", "--compare-versions", older, "lt", newer], check=True)
+
+
+@pytest.mark.extra
+def test_a_download_with_another_checksum_stops_the_build(tmp_path: Path, monkeypatch) -> None:
+    entry = json.loads(stages.PYTHON_LOCK.read_text())[0] | {"sha256": "0" * 64}
+    (tmp_path / "lock").write_text(json.dumps([entry]))
+    monkeypatch.setattr(stages, "PYTHON_LOCK", tmp_path / "lock")
+    monkeypatch.setattr(os, "environ", system_environment())
+    with pytest.raises(SystemExit, match="hash mismatch"):
+        stages.Stages(tmp_path).python()
