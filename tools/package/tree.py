@@ -7,6 +7,7 @@ import re
 import shutil
 import sys
 from collections.abc import Iterator
+from importlib import import_module
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -24,6 +25,7 @@ _READERS = "_wal_readers_*"
 _READERS_FOLDER = "threefold/postgres/wal"
 # The libraries of the packages that debian/control depends on.
 _OF_THE_MACHINE = re.compile(r"(ld-linux.*|lib(c|dl|m|pthread|resolv|rt|util|gcc_s|stdc\+\+|z))\.so\.\d")
+_SYSTEM_MODULES = ("fcntl", "mmap", "os", "resource", "select", "signal", "socket", "time")
 _LICENCE_FILE = re.compile(r"(?i)(licen[cs]e|copying|copyright|notice\b|third.party.notice)")
 
 
@@ -44,6 +46,7 @@ def assemble(tree: Path, version: str, cached: Stages) -> None:
     (tree / "licenses/README").write_text("\n".join(_licences(tree)))
     run("chmod", "-R", "u+w,a+rX,go-w,a-s", tree)
     _check_binaries(tree)
+    _check_system_calls(tree)
 
 
 def _adapt_python(tree: Path) -> list[Path]:
@@ -123,6 +126,16 @@ def _check_binaries(tree: Path) -> None:
         needs += [f"glibc 2.{minor}" for minor in re.findall(r"GLIBC_2\.(\d+)", headers) if (2, int(minor)) > GLIBC]
         if needs:
             sys.exit(f"error: {path.relative_to(tree)} needs {', '.join(needs)}")
+
+
+def _check_system_calls(tree: Path) -> None:
+    """Stop if the source names a call or a constant that this Python lacks, because it is built for an old Linux."""
+    source = "".join(path.read_text() for path in (ROOT / "src").rglob("*.py"))
+    for module in _SYSTEM_MODULES:
+        used = set(re.findall(rf"\b{module}\.(\w+)", source)) & set(dir(import_module(module)))
+        present = run(tree / "bin/python", "-c", f"import {module}; print(*dir({module}))").split()
+        if missing := used.difference(present):
+            sys.exit(f"error: the module {module} of the package's Python lacks {', '.join(sorted(missing))}")
 
 
 def _is_binary(path: Path) -> bool:

@@ -11,6 +11,7 @@ from threefold.cli.shared.common import execute
 from threefold.engine.guard.process_lock import take_lock
 from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.memory_file import memory_file
 
 
 def guard(given: GuardOptions) -> None:
@@ -21,7 +22,7 @@ def guard(given: GuardOptions) -> None:
         return
     plan = plan_of(given.settings, given.config)
     lock = execute(take_lock(guard_files(given.settings), SystemClock()), given.output)
-    handed = os.memfd_create("plan", 0)  # it has the role's password, which no argument or variable may show
+    handed = memory_file("plan", inheritable=True)  # it has the role's password, which no argument or variable may show
     os.write(handed, plan.encode())
     os.lseek(handed, 0, os.SEEK_SET)
     os.set_inheritable(lock, True)

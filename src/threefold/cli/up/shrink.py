@@ -18,6 +18,7 @@ from threefold.cli.up.foreground import guard_duty
 from threefold.cli.up.resident import RESIDENT, TRIAL, UpState
 from threefold.kernel.child_process import python_command, start_child_async
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.memory_file import memory_file
 from threefold.kernel.process_image import become, let_loop_act, stop_signals_held
 from threefold.kernel.version import version
 from threefold.setup.home_folder import HomeFolder
@@ -87,7 +88,7 @@ def _become_resident(state: UpState) -> None:
 @contextmanager
 def _in_memory(state: UpState) -> Iterator[int]:
     """Yield the descriptor of a file with the state. It has secrets, which no argument, variable or disk may show."""
-    with os.fdopen(os.memfd_create("up"), "wb") as file:
+    with os.fdopen(memory_file("up"), "wb") as file:
         pickle.dump(state, file)
         file.flush()
         os.lseek(file.fileno(), 0, os.SEEK_SET)

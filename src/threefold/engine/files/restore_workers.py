@@ -25,6 +25,7 @@ from threefold.engine.files.workers import Worker, WorkerEndedError, serve, work
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.malloc import keep_large_blocks
+from threefold.kernel.memory_file import memory_file
 from threefold.storage.files.chunk_opener import ChunkOpener
 from threefold.storage.files.objects import Place
 from threefold.storage.vault.read_groups import READ_BYTES
@@ -59,7 +60,7 @@ class _Process:
 
     def __init__(self, stack: ExitStack, writing: WriteOptions, keyring: Keyring) -> None:
         """Allocate the shared memory and start the worker process. Closing ``stack`` releases both."""
-        memory = os.memfd_create("restore")
+        memory = memory_file("restore")
         stack.callback(os.close, memory)
         os.posix_fallocate(memory, 0, READ_BYTES)
         self.worker = stack.enter_context(closing(Worker(__name__, (writing.top, memory))))
