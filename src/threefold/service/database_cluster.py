@@ -79,6 +79,8 @@ def config_text(cluster: Cluster) -> str:
     """Return the cluster's postgresql.conf."""
     folder = cluster.data_dir
     paths = {"include": folder / _CONF, "data_directory": folder}
+    # Without this file, pg_lsclusters takes any server on the port for this cluster.
+    paths["external_pid_file"] = Path(f"/var/run/postgresql/{cluster.version}-{cluster.config.name}.pid")
     paths |= {setting: folder / name for setting, name in _RULE_FILES.items()}
     settings = {name: str(path) for name, path in paths.items()} | _addresses(effective(folder))
     return _HEADER + _ADVICE + conf_lines(settings)
