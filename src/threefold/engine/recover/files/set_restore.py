@@ -45,7 +45,6 @@ from threefold.engine.recover.reuse.other_files import aside_folder
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.keys import Keyring
-from threefold.kernel.notes import Detail
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
@@ -83,7 +82,7 @@ async def recover_files(
     """
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
     if sets:
-        progress.note(Detail("the database is recovered; its files follow"))
+        progress.note("the database is recovered; its files follow")
     async with AsyncExitStack() as stack:
 
         async def read_catalogue(name: str) -> Catalogue:

@@ -64,8 +64,8 @@ def _without_known_loss(report: LeaderReport, moment: str, *, has_limit: bool, i
         return ""
     elif report.commits_wait:
         return (
-            "Commits waited for the stores, so none is lost, unless the old server still runs or that wait was "
-            "switched off."
+            "Commits waited for the stores, so none is lost, unless the old server ran during this recovery, or "
+            "that wait was switched off."
         )
     else:
         condition = "they did not wait for the stores"
