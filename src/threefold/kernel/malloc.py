@@ -14,7 +14,7 @@ eight heaps for each core.
 
 **Short-lived processes** (`keep_large_blocks`). A recovery allocates blocks of some MiB, dozens at a time. If these
 were returned to the system, each would cost its page faults again. A snapshot runs beside the application, so it
-returns its packs as a long-running process does.
+returns its packs as a long-running process does. So does every process on a machine with little memory.
 
 With musl and on macOS, nothing is changed: they return large blocks by default.
 """
@@ -22,8 +22,11 @@ With musl and on macOS, nothing is changed: they return large blocks by default.
 from __future__ import annotations
 
 import ctypes
+import gc
+import os
 import sys
 from functools import cache
+from pathlib import Path
 from threading import Event, Thread
 from time import process_time
 from typing import Final
@@ -37,6 +40,7 @@ _TRIM_THRESHOLD_BYTES: Final = 16 * 1024 * 1024
 _BUFFER_BYTES: Final = 128 * 1024
 _MAX_MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024  # the maximum of older versions of glibc
 _LARGE_TRIM_THRESHOLD_BYTES: Final = 128 * 1024 * 1024
+_GROWTH_BYTES: Final = 8 * 1024 * 1024  # less is not worth the pause of a garbage collection
 _QUIET_INTERVAL_S: Final = 5.0
 _QUIET_CORE_SHARE: Final = 0.1  # a busier process would soon need its free pages again
 
@@ -64,6 +68,11 @@ def return_all_buffers() -> None:
 
 def keep_large_blocks() -> None:
     """Make malloc keep large freed blocks for reuse, in a process that ends when its work is done."""
+    from threefold.kernel.memory import is_memory_short  # noqa: PLC0415 - the smallest processes have no psutil
+
+    if is_memory_short():
+        return_large_blocks()
+        return
     _mallopt(_M_MMAP_THRESHOLD, _MAX_MMAP_THRESHOLD_BYTES)
     _mallopt(_M_TRIM_THRESHOLD, _LARGE_TRIM_THRESHOLD_BYTES)
     _mallopt(_M_ARENA_MAX, 1)
@@ -75,13 +84,28 @@ def _watch_for_quiet() -> None:
 
     def watch() -> None:
         """Compare the processor time before and after each interval, until the process ends."""
+        collected_at = _resident_bytes()
         while True:
             before_s = process_time()
             Event().wait(_QUIET_INTERVAL_S)
-            if process_time() - before_s < _QUIET_CORE_SHARE * _QUIET_INTERVAL_S:
+            if process_time() - before_s > _QUIET_CORE_SHARE * _QUIET_INTERVAL_S:
+                continue
+            return_free_pages()
+            collected_at = min(collected_at, _resident_bytes())
+            if _resident_bytes() > collected_at + _GROWTH_BYTES:
+                gc.collect()  # a failed request leaves a cycle with its body, and a quiet process rarely collects
                 return_free_pages()
+                collected_at = _resident_bytes()
 
     Thread(target=watch, name="free pages", daemon=True).start()
+
+
+def _resident_bytes() -> int:
+    """Return the resident memory of this process, or 0 if that is unknown."""
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:
+        return 0
 
 
 def _mallopt(parameter: int, value: int) -> None:

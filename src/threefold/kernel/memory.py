@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -14,11 +15,18 @@ from threefold.kernel.cgroups import cgroup_folders
 _LIMIT_FILES: Final = {1: ("memory.limit_in_bytes",), 2: ("memory.max", "memory.high")}
 # The lines of memory.stat for the pages that the kernel cannot drop, as it drops cached files.
 _HELD: Final = {1: ("total_rss", "total_shmem"), 2: ("anon", "shmem")}
+_SMALL_BYTES: Final = 1500 * 10**6
 
 
 def memory_bytes(root: Path = Path("/")) -> int:
     """Return the machine's memory, or the limit of the container or unit if that is lower."""
     return min([int(psutil.virtual_memory().total), *(limit for limit, _ in _limits(root))])
+
+
+@cache
+def is_memory_short() -> bool:
+    """Decide whether the machine or the container is so small that memory matters more than the speed of bulk work."""
+    return memory_bytes() < _SMALL_BYTES
 
 
 def free_memory_bytes(root: Path = Path("/")) -> int:

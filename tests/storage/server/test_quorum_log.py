@@ -11,7 +11,7 @@ from tests.support.storage.server_process import BUCKET, KEY, SECRET, Launch
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, flip_bit, initialize_stores
 from tests.support.waiting import HANG_S, until
 from threefold.kernel.errors import Damaged
-from threefold.storage.quorum import object_keys
+from threefold.storage.quorum import object_keys, recovery_reader
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores.opening import StoreConfig, open_store
 from threefold.storage.stores.store import ABSENT, ObjectStore, Page
@@ -95,6 +95,13 @@ async def test_an_extent_without_wal_has_the_same_positions(stores: Stores) -> N
     lean = await read_extent(stores, KEYRING, CLOCK, without_wal=True)
     assert (lean.pieces(), lean.found.segment) == (whole.pieces(), whole.found.segment)
     assert {each.payload + each.body for each in lean.found.recent if each.header.slot} == {b""}
+
+
+async def test_a_reader_with_little_memory_gets_the_same_wal(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+    wal = await _write_epoch(stores, 2 * SEGMENT + 700) + await _write_epoch(stores, 700)
+    monkeypatch.setattr(recovery_reader, "is_memory_short", lambda: True)
+    assert await _read(stores) == wal
+    assert (await read_extent(stores, KEYRING, CLOCK)).found.recent[-1].body == b""
 
 
 async def test_a_changed_segment_is_never_returned(stores: Stores) -> None:

@@ -20,10 +20,12 @@ from threefold.engine.protect.stream import Stream
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.memory import is_memory_short
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import Resumed
+from threefold.storage.quorum.limits import LIMITS, SMALL_LIMITS
 from threefold.storage.quorum.log_writer import LogWriter
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.parts import timeline_of
@@ -71,8 +73,14 @@ class Epoch:
         self.wal_segment_bytes = log.format.wal_segment_bytes
         self.driver = Driver(deps.stores, deps.clock)
         scope = leadership.scope
+        self.limits = SMALL_LIMITS if is_memory_short() else LIMITS
         self.appender = Appender(
-            scope, leadership.first, leadership.resumed.recent, leadership.resumed.begin, terms=_terms_for_entries(deps)
+            scope,
+            leadership.first,
+            leadership.resumed.recent,
+            leadership.resumed.begin,
+            limits=self.limits,
+            terms=_terms_for_entries(deps),
         )
         self.appender.offer_bundle(leadership.resumed.bundle)
         self.writer = LogWriter(self.driver, self.appender, scope.codec, deps.clock, self._settled)

@@ -21,6 +21,7 @@ from threefold.engine.protect.fill_documents import DocumentRule
 from threefold.engine.protect.fill_files import JOURNAL, slot_copy
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
+from threefold.kernel.memory import is_memory_short
 from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.bundles import entries_in
@@ -241,7 +242,7 @@ class _Pass:
                 if await self._copy(source, key):
                     there.add(key)
 
-        for small, parallel in ((True, _PARALLEL_SMALL), (False, _PARALLEL_LARGE)):
+        for small, parallel in ((True, _PARALLEL_SMALL), (False, 1 if is_memory_short() else _PARALLEL_LARGE)):
             left = iter([key for key in wanted if _is_small(key) is small])
             await asyncio.gather(*(work(left) for _ in range(parallel)))
         return there

@@ -11,7 +11,6 @@ from threefold.engine.health.line_meter import LineReading
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.epoch import WAITING_S, Epoch
 from threefold.kernel.majority import QUORUM
-from threefold.storage.quorum.limits import LIMITS
 
 _LOG_INTERVAL_S: Final = 60.0
 # A fast line empties the leader's buffer within `WAITING_S`. It counts as full if the primary has more than this time.
@@ -57,7 +56,7 @@ class LogDelay:
 
     def _in_awaited_segments(self, unsettled_bytes: int) -> int:
         """Estimate the WAL that also has to be sent as segments before the log catches up: only a few can wait."""
-        postponed = (LIMITS.segments_postponed + 1) * self._epoch.leadership.scope.segment_bytes
+        postponed = (self._epoch.limits.segments_postponed + 1) * self._epoch.leadership.scope.segment_bytes
         room = max(self._in_step_at + postponed - self._epoch.appender.settled, 0)
         return max(unsettled_bytes - room, 0)
 

@@ -55,6 +55,12 @@ class Transfer:
     connection: int | None = None  # the inode of its socket
     ports: Collection[int] = ()  # not empty if its connection can only be guessed
 
+    def let_go(self) -> None:
+        """Drop what refers to the body of an ended transfer: timers and connections keep `CURRENT` for much longer."""
+        last_need = self.need()
+        self.need = lambda: last_need
+        self.task = None
+
 
 CURRENT: Final[ContextVar[Transfer | None]] = ContextVar("transfer", default=None)
 

@@ -86,6 +86,7 @@ class Line:
             self._measured.pop(transfer, None)
             self._regulate()
             CURRENT.reset(token)
+            transfer.let_go()
 
     def _busy(self) -> list[Route]:
         """Return the routes that have transfers."""

@@ -36,3 +36,5 @@ class AppenderLimits:
 
 
 LIMITS = AppenderLimits()
+# For a machine with little memory, on which every reader of the log also holds the entries of the waiting segments.
+SMALL_LIMITS = AppenderLimits(segments_waiting=2, segments_postponed=1)

@@ -170,7 +170,7 @@ def walk(  # noqa: C901 - a protocol step, easier to verify in one function
     while True:
         if segment is not None and segment.next_epoch > start.header.epoch:
             raise SupersededError
-        path = WalkedEntries(without_wal=scope.without_wal)
+        path = WalkedEntries(keeps=scope.keeps)
         try:
             yield from take_up_to_head(scope, history, head, segment, path)
             yield from _walk_newest_epoch(scope, start, segment, path, judge, barrier)
@@ -207,7 +207,7 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
     timeline, missing_since = part.spans[-1].timeline, 0
     segment = yield from _newest(scope, part.spans, timeline, None, part.end)
     while True:
-        path = WalkedEntries(without_wal=scope.without_wal)
+        path = WalkedEntries(keeps=scope.keeps)
         try:
             yield from take_finished_epochs(scope, part.spans, segment, path)
         except TrimmedError as trimmed:

@@ -16,6 +16,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.memory import is_memory_short
 from threefold.kernel.notes import StoreAway
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum import object_keys
@@ -30,7 +31,7 @@ from threefold.storage.quorum.membership import ConfiguredStores, Membership, Me
 from threefold.storage.quorum.objects import Codec, ObjectKind
 from threefold.storage.quorum.parts import part_of, timeline_of
 from threefold.storage.quorum.read_procedure import read_log, read_part
-from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.slot_view import Keep, Scope
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, Format, StoreStatuses, read_store_statuses
 from threefold.storage.quorum.timelines import open_history
 from threefold.storage.stores.reads import Reader
@@ -153,9 +154,8 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     for sentence in notes:
         note(sentence)
     codec = Codec(keyring, found_format.log)
-    scope = Scope(
-        members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True, without_wal=without_wal
-    )
+    keeps = Keep.HEADER if without_wal else _kept_with_wal(cache)
+    scope = Scope(members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True, keeps=keeps)
     while True:
         if cache is not None:
             incarnations = {name: statuses.members[name].incarnation for name in scope.stores}
@@ -189,6 +189,11 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
 def _away_note(store: str, why: str) -> str:
     """Say that the log is read without this store."""
     return StoreAway(f"{store} does not answer ({why}); the other stores are used").about(store)
+
+
+def _kept_with_wal(cache: EntryCache | None) -> Keep:
+    """Choose what a reader of WAL keeps of each entry. A cache also serves take-overs, which need all of it."""
+    return Keep.WAL if cache is None and is_memory_short() else Keep.ALL
 
 
 async def read_histories(reader: Reader, keyring: Keyring, found: LogState) -> dict[int, bytes]:
@@ -336,8 +341,7 @@ async def read_wal(
     position = start
     try:
         while plan:
-            sparing = 1 if position - start < _SHORT_READ_BYTES else 2
-            while wanted and len(under_way) < (sparing if may_stop else _MAX_PREFETCHED_SEGMENTS):
+            while wanted and len(under_way) < _segments_at_once(position - start, may_stop=may_stop):
                 under_way.append(asyncio.create_task(log.read(wanted.popleft())))
             part = plan.popleft()
             data = await under_way.popleft()
@@ -349,6 +353,15 @@ async def read_wal(
         await cancel_and_wait(*under_way)
     if position != end:
         raise Damaged(f"the log ends at {position}, before {end}")
+
+
+def _segments_at_once(read_bytes: int, *, may_stop: bool) -> int:
+    """Choose how many segments to fetch at a time. Each takes three times its size while it is decrypted."""
+    if is_memory_short():
+        return 1
+    if may_stop:
+        return 1 if read_bytes < _SHORT_READ_BYTES else 2
+    return _MAX_PREFETCHED_SEGMENTS
 
 
 class _LogBytes:

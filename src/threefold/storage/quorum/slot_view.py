@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from itertools import islice
 
 from threefold.kernel.errors import Damaged, Refused, UnknownMasterKey
@@ -31,6 +32,14 @@ from threefold.storage.stores.store import ABSENT, CreateResult
 GRACE_S = 0.3
 
 _Decoded = dict[bytes, LogObject]  # by body
+
+
+class Keep(Enum):
+    """What a walk keeps of each entry after slot 0. Only a writer needs the stored bytes."""
+
+    ALL = auto()
+    WAL = auto()
+    HEADER = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +60,7 @@ class Scope:
     - ``primary_resends`` says whether the primary will send its WAL again from the end of the log. If so, the log may
       end at a slot that is damaged on all stores that had it. A candidate sets this. If its primary then turns out to
       lack that WAL, a new part of the log begins, with a new snapshot (protect/continuity.py).
-    - With ``without_wal``, a walk verifies each entry, but keeps only its header, except in slot 0. It caches nothing.
+    - ``keeps`` lets a reader save memory. Its walk verifies each entry all the same, and caches nothing.
     """
 
     stores: tuple[str, ...]
@@ -65,7 +74,7 @@ class Scope:
     thorough: bool = False
     own_end: tuple[int, int] | None = None
     primary_resends: bool = False
-    without_wal: bool = False
+    keeps: Keep = Keep.ALL
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ from threefold.storage.quorum.history import (
 from threefold.storage.quorum.objects import LogObject
 from threefold.storage.quorum.requests import Pause, Procedure
 from threefold.storage.quorum.segments import RETRY_PAUSE_S, SegmentAt
-from threefold.storage.quorum.slot_view import Scope, SlotView, confirm_vacant
+from threefold.storage.quorum.slot_view import Keep, Scope, SlotView, confirm_vacant
 
 # The number of slots to read in parallel where entries are known to exist: initially, and at most. It doubles while the
 # entries are small, to save round trips. The maximum limits the connections to a store, `_STRIDE_BYTES` the memory.
@@ -64,7 +64,7 @@ class WalkedEntries:
     tail: list[LogObject] = field(default_factory=list)
     damaged: list[tuple[str, str]] = field(default_factory=list)
     slots: BundledSlots = field(default_factory=BundledSlots)
-    without_wal: bool = False
+    keeps: Keep = Keep.ALL
 
     def reached(self) -> tuple[int, int] | None:
         """Return the epoch and the slot of the last entry that was read, or None if none was read."""
@@ -87,8 +87,8 @@ class WalkedEntries:
                 )
             if header.timeline != before.header.timeline:
                 raise Refused(f"epoch {header.epoch} contains two timelines", hint="report this as a bug")
-        if self.without_wal and header.slot > 0:
-            entry = LogObject(header, b"", b"", entry.digest)
+        if self.keeps is not Keep.ALL and header.slot > 0:
+            entry = LogObject(header, entry.payload if self.keeps is Keep.WAL else b"", b"", entry.digest)
         self.recent.append(entry)
         if self.tail or not placed:
             self.tail.append(entry)
@@ -118,7 +118,7 @@ def take_finished_epochs(
         if following == 0:
             yield from _take_required_slots(scope, span, range(1), path)
             following = 1
-        stride = _LEAN_STRIDE if scope.without_wal else _STRIDE
+        stride = _STRIDE if scope.keeps is Keep.ALL else _LEAN_STRIDE
         while following <= span.last_slot:
             following = yield from take_bundled(scope, span.epoch, following, span.last_slot, path)
             stop = min(bundle_end(scope, following), span.last_slot + 1)
@@ -131,9 +131,9 @@ def take_finished_epochs(
 def cache_settled(scope: Scope, segment: SegmentAt | None, path: WalkedEntries) -> None:
     """Keep the settled entries of a walk and the position of its newest segment for the next walk.
 
-    Nothing is kept if the scope has no cache, or if only one store or no WAL was read.
+    Nothing is kept if the scope has no cache or saves memory, or if only one store was read.
     """
-    if scope.settled is not None and scope.decisive >= QUORUM and not scope.without_wal:
+    if scope.settled is not None and scope.decisive >= QUORUM and scope.keeps is Keep.ALL:
         scope.settled.keep(path.recent[: len(path.recent) - len(path.tail)])
         if segment is not None:
             scope.settled.segment_hints[segment.timeline] = segment.start
@@ -218,7 +218,7 @@ def _take_before(slot: int, slots: range, views: Mapping[int, SlotView], path: W
 
 def first_stride(scope: Scope) -> int:
     """Return how many slots of the newest epoch to read in parallel at first."""
-    if scope.without_wal:
+    if scope.keeps is not Keep.ALL:
         return _LEAN_STRIDE
     return _STRIDE if scope.settled is None else _STRIDE_AFTER_CACHE
 
@@ -230,7 +230,7 @@ def next_stride(scope: Scope, stride: int, views: Sequence[SlotView]) -> int:
     """
     received = sum(len(view.entry.body) * len(view.copies) for view in views if view.entry is not None)
     largest = max((len(view.entry.payload) for view in views if view.entry is not None), default=0)
-    if scope.without_wal and largest * _STRIDE > _LEAN_STRIDE_BYTES and received > _STRIDE_BYTES:
+    if scope.keeps is not Keep.ALL and largest * _STRIDE > _LEAN_STRIDE_BYTES and received > _STRIDE_BYTES:
         return max(_LEAN_STRIDE_BYTES // largest, _LEAN_STRIDE)
     if received > _STRIDE_BYTES:
         return max(stride // 2, _STRIDE)

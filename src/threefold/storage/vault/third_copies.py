@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.tasks import cancel_and_free, cancel_and_wait
 from threefold.storage.stores.copies import OrderedCopies
 
 _MAX_BYTES: Final = 32 * 2**20
@@ -28,7 +28,7 @@ class ThirdCopies:
         """Let the ``task`` for the last of the ``copies`` go on, or cancel it if too many bytes wait."""
         sizes, limit = (self._spare_sizes, MAX_SPARE_BYTES) if copies.waits_for_line else (self._sizes, _MAX_BYTES)
         if sum(sizes.values()) >= limit:
-            task.cancel()
+            cancel_and_free(task)
             return
         sizes[task] = copies.size + _TASK_BYTES
         task.add_done_callback(sizes.pop)

@@ -25,7 +25,7 @@ from typing import Final, Self
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.tasks import cancel_and_free, cancel_and_wait
 from threefold.storage.stores.confirm import KeyTaken, Stored
 from threefold.storage.stores.copies import OrderedCopies, create_in_background
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -219,7 +219,7 @@ class Uploads:
         """End the upload of an object. Unfinished copies are cancelled and recorded in `missing`."""
         self._open.remove(upload)
         for name, task in upload.tasks.items():
-            task.cancel()
+            cancel_and_free(task)
             self._slow_stores.add(name)
         for name in self._stores.keys() - upload.done:
             self.missing.setdefault(name, []).append(upload.key)
