@@ -18,7 +18,8 @@ from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.wrapped_keys import Opener
-from threefold.operations.monitoring.stored_facts import Snapshots, StoreAccess, read_snapshots
+from threefold.operations.monitoring.store_access import StoreAccess
+from threefold.operations.monitoring.stored_facts import Snapshots, read_snapshots
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher, watcher_of
 from threefold.workflows.serving.open_system import OpenSystem, SharedBySystems

@@ -9,7 +9,7 @@ from typing import Final
 # Each library tries to import these modules, and works without them.
 _UNUSED: Final = {
     "httpx": ("httpx._main",),  # its command line, with click and pygments
-    "structlog": ("rich.pretty", "rich.traceback"),  # coloured tracebacks, with attrs and pygments
+    "structlog": ("rich", "rich.pretty", "rich.traceback"),  # coloured tracebacks, with attrs and pygments
 }
 
 

@@ -15,7 +15,7 @@ from threefold.cli.shared.progress import BarProgress
 def test_an_interrupted_step_is_not_marked_as_done(monkeypatch: pytest.MonkeyPatch) -> None:
     screen = StringIO()
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-    monkeypatch.setattr("threefold.cli.shared.output.Terminal", lambda **_: Console(file=screen))
+    monkeypatch.setattr("threefold.cli.shared.terminal.Terminal", lambda **_: Console(file=screen))
     with suppress(KeyboardInterrupt), Output().progress() as progress:
         progress.step("read", "reading")
         progress.step("write", "writing")

@@ -8,7 +8,7 @@ from tests.support.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.support.monitoring.scraping import WAIT_S, answers, start
 from tests.support.sites.protect_process import Site, site, until
 from threefold.operations.monitoring.fault_beacons import read_entries
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 
 pytestmark = pytest.mark.long
 

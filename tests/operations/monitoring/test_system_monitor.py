@@ -17,7 +17,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.operations.monitoring import slow_facts
 from threefold.operations.monitoring.site_faults import Archiver, SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.upkeep.scrub_record import ScrubRecord, write_record
 from threefold.storage.stores.health import HealthBook
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.postgres.cluster import binaries
-from threefold.cli.shared.output import Terminal
+from threefold.cli.shared.terminal import Terminal
 from threefold.cli.upgrade import run as upgrade
 from threefold.cli.upgrade import view as upgrade_view
 from threefold.kernel.errors import BadInput, Refused, Unavailable

@@ -22,7 +22,7 @@ from threefold.kernel.report import discard_event
 from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.job_checks import JobChecks, JobRecords
 from threefold.operations.monitoring.notifier import Notifier
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Unknown

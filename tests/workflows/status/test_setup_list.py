@@ -19,7 +19,7 @@ from threefold.kernel.errors import NotFound
 from threefold.kernel.keys import Keyring
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.upgrade.registration import register
-from threefold.workflows.status import setup_list
+from threefold.workflows.status import boot_units
 from threefold.workflows.status.health import setup_of
 from threefold.workflows.status.outside_watch import has_outside_heartbeat, sentinel_hosts
 from threefold.workflows.status.setup_list import Host, SetupItem, decide
@@ -123,8 +123,8 @@ async def test_only_a_sentinel_that_has_registered_recently_counts(tmp_path: Pat
 
 def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:
     _items(tmp_path, Host())
-    monkeypatch.setattr(setup_list, "_STARTED_AT_BOOT", tmp_path)
-    monkeypatch.setattr(setup_list, "_SYSTEMD_RUNS", tmp_path)
+    monkeypatch.setattr(boot_units, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path)
     settings = load(tmp_path / "threefold.toml")
     assert setup_of(settings).protect == ""  # the hints keep `threefold protect`
     (tmp_path / "up.lock").touch()
@@ -135,7 +135,7 @@ def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkey
     assert setup_of(settings).protect == f"threefold up {tmp_path}"
     (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
     assert setup_of(settings).protect == "sudo systemctl restart threefold-protect@crm"
-    monkeypatch.setattr(setup_list, "_SYSTEMD_RUNS", tmp_path / "missing")  # then the units start nothing
+    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path / "missing")  # then the units start nothing
     assert setup_of(settings).protect == f"threefold up {tmp_path}"
 
 

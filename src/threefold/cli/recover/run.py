@@ -28,7 +28,7 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.recover.result import database_lines, details, facts, loss_lines, successor_line
 from threefold.cli.recover.superuser import reading_superuser
-from threefold.cli.shared.output import Terminal
+from threefold.cli.shared.terminal import Terminal
 from threefold.engine.files.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
 from threefold.engine.recover.folder.destination import disk_errors, read_marker

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from threefold.cli.shared.find_settings import home_folder, settings_file
+from threefold.cli.shared.settings_options import home_folder, settings_file
 
 if TYPE_CHECKING:
     from threefold.assembly.bootstrap.components import Components

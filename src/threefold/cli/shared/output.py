@@ -1,6 +1,6 @@
 """Prints a verb's output: the result on stdout, everything else on stderr.
 
-Only the styles in `_STYLES` are markup. Other square brackets, for example in a path or a name, are printed unchanged.
+terminal.py renders the markup. It is imported at its first use, which a server in log mode never reaches.
 
 With ``--json``, stdout holds only JSON lines, each with a ``type``: ``progress`` and ``note`` during long work, and
 finally one ``result`` or ``error``. With ``--quiet``, only the result, warnings and errors are printed.
@@ -8,6 +8,7 @@ Details need ``--verbose``. In log mode (shared/log_mode.py), the text for peopl
 
 Messages and reports are wrapped (shared/wrapping.py) on a terminal, or if COLUMNS names a terminal's width.
 """
+# ruff: noqa: PLC0415
 
 from __future__ import annotations
 
@@ -20,25 +21,19 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, Final
-
-from rich.console import Console, RenderableType
-from rich.text import Text
+from typing import TYPE_CHECKING, Any, Final
 
 from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
-from threefold.cli.shared.progress import BarProgress, JsonProgress
-from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.json_value import json_value
 from threefold.kernel.notes import Detail, StoreAway, kind_fields
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import log_event
 
-_WIDE = 200
-_PADDING: Final = re.compile(r"(?<! ) +$", re.MULTILINE)  # of a table; in a narrower window, it adds empty lines
-_STYLES: Final = r"(?:bold|dim|red|green|yellow|blue|cyan|magenta)"
-_TEXT_BRACKET: Final = re.compile(rf"(?<!\\)\[(?!/?(?:{_STYLES}(?: {_STYLES})*)?\])")
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
 _PROTECT: Final = "`threefold protect`"
 # Returns what starts the DRaaS server for this user, or "" for `threefold protect`. It is set with the settings.
 STARTER: Final[ContextVar[Callable[[], str]]] = ContextVar("starter", default=str)
@@ -55,18 +50,6 @@ def _naming_starter(text: str) -> str:
         return text
     starter = STARTER.get()()
     return text.replace(_PROTECT, starter) if starter else text
-
-
-class Terminal(Console):
-    """A console that treats only the styles in `_STYLES` as markup."""
-
-    def __init__(self, *, stderr: bool = False, width: int | None = None, soft_wrap: bool = False) -> None:
-        super().__init__(stderr=stderr, width=width, soft_wrap=soft_wrap, highlight=False, emoji=False)
-
-    def render_str(self, text: str, *, markup: bool | None = None, **options: Any) -> Text:
-        if markup is not False:
-            text = _TEXT_BRACKET.sub(r"\\[", text)
-        return super().render_str(text, markup=markup, **options)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +86,7 @@ class Output:
     @property
     def may_show_secrets(self) -> bool:
         """A terminal and a program that reads JSON get secret links. A container's output is kept as a log."""
-        from threefold.assembly.telemetry import is_journal  # noqa: PLC0415 - a slow import
+        from threefold.assembly.telemetry import is_journal
 
         is_log = is_journal(sys.stdout) or "THREEFOLD_IMAGE" in os.environ
         return not is_log and (sys.stdout.isatty() or self.as_json)
@@ -122,7 +105,11 @@ class Output:
         elif stdout_is_log():
             _log_result(human)
         else:
-            _print(*(for_user(each) if isinstance(each, str) else each for each in human), stderr=False, wraps=wraps)
+            from threefold.cli.shared.terminal import print_parts
+
+            print_parts(
+                *(for_user(each) if isinstance(each, str) else each for each in human), stderr=False, wraps=wraps
+            )
 
     def line(self, kind: str, facts: Mapping[str, Any]) -> None:
         sys.stdout.write(json.dumps(json_value({"type": kind, **facts})) + "\n")
@@ -139,7 +126,9 @@ class Output:
         elif self.as_log and not self.quiet:
             log_event(text, level="info")
         elif not self.quiet:
-            _print(Text(text))
+            from threefold.cli.shared.terminal import print_plain
+
+            print_plain(text)
 
     def detail(self, text: str) -> None:
         """Print a note that a person sees only with ``--verbose``. JSON and a log always have it."""
@@ -154,7 +143,9 @@ class Output:
         elif self.as_log:
             log_event(text, level="warning")
         else:
-            _print(f"[yellow]warning:[/] {text}")
+            from threefold.cli.shared.terminal import print_parts
+
+            print_parts(f"[yellow]warning:[/] {text}")
 
     def error(self, error: ThreefoldError) -> None:
         hint = error.hint and for_user(error.hint)
@@ -165,13 +156,18 @@ class Output:
         if self.as_log:
             log_event(error.message, level="error", hint=hint, kind=error.kind, exit_code=error.exit_code)
             return
-        _print(Text.assemble(("error:", "bold red"), " ", error.message))
+        from threefold.cli.shared.terminal import print_plain
+
+        print_plain(error.message, "error:", "bold red")
         if hint:
-            _print(Text.assemble(("hint:", "bold"), " ", hint))
+            print_plain(hint, "hint:", "bold")
 
     @contextmanager
     def progress(self) -> Iterator[Progress]:
         """JSON lines with ``--json``, a bar on a terminal, plain lines otherwise, nothing with ``--quiet``."""
+        from threefold.cli.shared.progress import BarProgress, JsonProgress
+        from threefold.cli.shared.terminal import Terminal
+
         if self.as_json:
             yield JsonProgress(self.line)
         elif self.quiet or self.as_log or not sys.stderr.isatty():
@@ -198,31 +194,27 @@ class PlainNotes(NoProgress):
         self._output.note(text)
 
 
-def _print(*parts: RenderableType, stderr: bool = True, wraps: bool = True) -> None:
-    """Write text and tables in one piece. A pipe without COLUMNS gets whole lines, and room for every table."""
-    console = Terminal(stderr=stderr)
-    stream = console.file
-    if not (stream.isatty() or os.environ.get("COLUMNS", "").isdecimal()):
-        console.width = _WIDE
-    is_narrow = stream.isatty() or console.width < _WIDE
-    printed = []
-    for part in parts:
-        is_text = isinstance(part, str) or (wraps and isinstance(part, Text))
-        with console.capture() as captured:
-            console.print(part, soft_wrap=getattr(part, "soft_wrap", is_text), crop=False)
-        text = _PADDING.sub("", captured.get())
-        printed.append(wrap(text, console.width) if wraps and is_text and is_narrow else text)
-    stream.write("".join(printed))
-    stream.flush()
-
-
 def _log_result(parts: Iterable[RenderableType]) -> None:
     """Write each line of a result to stdout in the log's format, also with ``--quiet``."""
-    from threefold.assembly import telemetry  # noqa: PLC0415
+    from threefold.assembly import telemetry
 
-    console, handler = Terminal(width=_WIDE), telemetry.LineHandler(sys.stdout)
-    with console.capture() as captured:
-        for part in parts:
-            console.print(part, soft_wrap=isinstance(part, str))
-    for line in filter(str.strip, Text.from_ansi(captured.get()).plain.splitlines()):
+    handler = telemetry.LineHandler(sys.stdout)
+    for line in filter(str.strip, "\n".join(map(_without_markup, parts)).splitlines()):
         handler.handle(logging.makeLogRecord({"msg": line.strip(), "levelname": "INFO", "levelno": logging.INFO}))
+
+
+def _without_markup(part: RenderableType) -> str:
+    if isinstance(part, str) and "[" not in part:
+        return part
+    from threefold.cli.shared.terminal import plain_text
+
+    return plain_text(part)
+
+
+def __getattr__(name: str) -> Any:
+    """Offer `Terminal` under its former name."""
+    if name != "Terminal":
+        raise AttributeError(name)
+    from threefold.cli.shared.terminal import Terminal
+
+    return Terminal

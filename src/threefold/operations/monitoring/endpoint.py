@@ -23,7 +23,7 @@ from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.report import Report
 from threefold.kernel.version import version
 from threefold.operations.monitoring.address import MetricsAddress, listen_on_first, parse_address
-from threefold.operations.monitoring.exposition import CONTENT_TYPE, render
+from threefold.operations.monitoring.exposition import CONTENT_TYPE, load_library, render
 from threefold.operations.monitoring.target_file import TargetFile
 
 LISTEN_VARIABLE: Final = "THREEFOLD_METRICS_LISTEN"
@@ -111,6 +111,7 @@ class Endpoint:
         return "".join(f"{each.system or self._process}: {why}\n" for each in chosen if (why := each.not_ready()))
 
     async def _metrics(self) -> bytes:
+        await load_library()
         samples: defaultdict[Metric, list[Sample]] = defaultdict(list)
         ready = bool(self._publishers)
         for publisher in list(self._publishers):

@@ -2,21 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from importlib import import_module
 from itertools import accumulate
-from typing import Final
-
-import prometheus_client
+from typing import TYPE_CHECKING, Final
 
 from threefold.kernel.metrics import BUCKETS_S, Histogram, Metric, Sample
+from threefold.kernel.threads import in_own_thread
+
+if TYPE_CHECKING:
+    import prometheus_client
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _LINES_PER_PIECE: Final = 45
 _BOUNDS: Final = (*map(str, BUCKETS_S), "+Inf")
 
 
+async def load_library() -> None:
+    """Import Prometheus's client in a thread, before the first `render`. A process without scrapes saves its memory."""
+    if not _load.cache_info().currsize:
+        await asyncio.wrap_future(in_own_thread(_load))
+
+
+@cache
+def _load() -> None:
+    import_module("prometheus_client")
+
+
 def render(samples: Mapping[Metric, Sequence[Sample]]) -> Iterator[bytes]:
     """The process's standard metrics, then ``samples``."""
+    import prometheus_client  # noqa: PLC0415 - see `load_library`
+
     yield prometheus_client.generate_latest(prometheus_client.PROCESS_COLLECTOR)
     for metric, of_metric in samples.items():
         step = _LINES_PER_PIECE // (len(_BOUNDS) if metric.kind == "histogram" else 1)
@@ -33,6 +51,8 @@ class _Piece:
         self._samples = samples
 
     def collect(self) -> Iterator[prometheus_client.Metric]:
+        import prometheus_client  # noqa: PLC0415 - see `load_library`
+
         name = self._metric.name
         family = prometheus_client.Metric(name.removesuffix("_total"), self._metric.help, self._metric.kind)
         for _, value, labels in self._samples:

@@ -16,7 +16,7 @@ from threefold.kernel.machine_id import this_machine
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.operations.monitoring.fault_log import FaultEntry, entry_from
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 
 _LOG_KEY: Final = "beacons/faults"

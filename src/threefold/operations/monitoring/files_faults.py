@@ -23,7 +23,7 @@ from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.words import exact_duration
 from threefold.operations.monitoring.slow_facts import Cached
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
 
 _MAX_INTERVAL_S: Final = 20.0

@@ -17,12 +17,12 @@ from threefold.kernel.finding import Finding, Severity
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.slow_facts import Cached, SlowFacts
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.monitoring.stored_facts import (
     MAX_CLOCK_ERROR_S,
     NEVER,
     Drills,
     Snapshots,
-    StoreAccess,
     read_drills,
     read_scrub_time,
     read_snapshots,

@@ -15,7 +15,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.report import Report
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.storage.quorum.history import EarlierPart
 
 UNDECIDED: Final = Metric("threefold_losses_undecided", "Changes of the primary that lost commits, or may have.")

@@ -28,7 +28,7 @@ from threefold.operations.monitoring.fault_beacons import SenderLock, read_entri
 from threefold.operations.monitoring.fault_log import FaultEntry, FaultLog
 from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.messages import fault_message
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 
 # The kinds of finding about a receiver. Only the other receivers get their alerts.
 UNDELIVERED: Final = "alerts"

@@ -12,7 +12,7 @@ from typing import Final
 from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.postgres.sql import read_only_session
 
 _MAX_INTERVAL_S: Final = 20.0

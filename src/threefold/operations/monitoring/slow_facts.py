@@ -14,10 +14,10 @@ from threefold.engine.health.integrity import Integrity, read_integrity
 from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.monitoring.stored_facts import (
     Drills,
     Snapshots,
-    StoreAccess,
     read_drills,
     read_scrub_time,
     read_snapshots,

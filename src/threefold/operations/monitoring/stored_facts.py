@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from math import inf
 from typing import Final
 
-from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
 from threefold.operations.cost import traffic
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.drill.reports.stored import StoredReports
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.upkeep import scrub_record
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, find_notice
 from threefold.storage.stores.beacons import read_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore, Unknown, list_pages
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
@@ -27,16 +25,6 @@ from threefold.storage.vault.manifest import Summary
 MAX_CLOCK_ERROR_S: Final = 86400.0
 NEVER: Final = -inf  # as a Unix time
 _TIMEOUT_S: Final = 5.0
-
-
-@dataclass(frozen=True, slots=True)
-class StoreAccess:
-    """The open stores of a system."""
-
-    stores: Mapping[str, ObjectStore]
-    keyring: Keyring
-    health: HealthBook
-    clock: Clock
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from threefold.engine.health.protection import Protection
 from threefold.kernel.metrics import Metric, Sample
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.slow_facts import SlowFacts
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.recovery_time.outlook import StoredFiles, outlook_of, snapshots_of
 
 _TASKS = {"snapshot": "snapshot", "scrub": "scrub", "drill": "passed drill or `threefold recover --start`"}

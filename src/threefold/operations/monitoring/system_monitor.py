@@ -42,7 +42,7 @@ from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFac
 from threefold.operations.monitoring.source_fault import SourceFault
 from threefold.operations.monitoring.start_grace import StartGrace
 from threefold.operations.monitoring.state_log import StateLog
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.monitoring.writable_servers import WritableServers
 
 _MAX_INTERVAL_S: Final = 5.0

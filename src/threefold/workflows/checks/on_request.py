@@ -18,7 +18,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.finding import Finding, Severity
 from threefold.operations.monitoring.check_runner import attempt
 from threefold.operations.monitoring.job_checks import JobRecords
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.postgres.sql import read_only_session
 from threefold.workflows.checks.catalogue import checks_of
 from threefold.workflows.checks.context import Context

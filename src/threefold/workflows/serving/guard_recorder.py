@@ -35,7 +35,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.monitoring import guard_faults
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.period_keys import place_of
 from threefold.storage.stores.patience import line_timeout

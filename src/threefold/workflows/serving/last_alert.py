@@ -20,7 +20,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.planned import STOP_MARK, handed_over, is_stop_planned
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.notifier import Notifier
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.workflows.serving.notifiers import apply_settings, new_notifier
 from threefold.workflows.status.health import setup_of
 

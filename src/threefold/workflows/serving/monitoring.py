@@ -26,7 +26,7 @@ from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
-from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
 from threefold.workflows.serving.notifiers import apply_settings, new_notifier
 from threefold.workflows.status.file_sets import wanted_sets

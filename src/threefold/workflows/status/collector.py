@@ -43,7 +43,8 @@ from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.monitoring.job_checks import JobRecords
 from threefold.operations.monitoring.site_faults import ask_archiver
-from threefold.operations.monitoring.stored_facts import Drills, StoreAccess, read_drills
+from threefold.operations.monitoring.store_access import StoreAccess
+from threefold.operations.monitoring.stored_facts import Drills, read_drills
 from threefold.operations.monitoring.writable_servers import ask_hosts
 from threefold.operations.recovery_time.outlook import StoredFiles, stored_files
 from threefold.operations.status.drills import drill_status

@@ -9,7 +9,6 @@ import os
 import shlex
 import socket
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -24,10 +23,9 @@ from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.stores.address import is_loopback
 from threefold.workflows.checks.site_stores import site_finding, stores_at_site
+from threefold.workflows.status.boot_units import enabled_units, has_systemd
 from threefold.workflows.status.outside_watch import has_outside_heartbeat
 
-_STARTED_AT_BOOT: Final = Path("/etc/systemd/system/multi-user.target.wants")
-_SYSTEMD_RUNS: Final = Path("/run/systemd/system")
 _THIS_MACHINE: Final = "this machine"
 
 
@@ -71,7 +69,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     leader = status.leader.host if status and status.leader else ""
     host = Host(
         enabled=frozenset(enabled_units(settings)),
-        has_systemd=_SYSTEMD_RUNS.is_dir(),
+        has_systemd=has_systemd(),
         is_container="THREEFOLD_IMAGE" in os.environ,  # set by the Containerfile
         leader_elsewhere=leader if leader != socket.gethostname() else "",
         has_outside_heartbeat=has_outside_heartbeat(settings),
@@ -109,36 +107,6 @@ def decide(
         _stores(settings, silent, option),
         _drill(drills, option),
     ]
-
-
-def enabled_units(settings: Settings) -> dict[str, str]:
-    """Find the units that start at boot, by their roles. A unit of the same name may belong to another folder."""
-    units: dict[str, str] = {}
-    if not _SYSTEMD_RUNS.is_dir():
-        return units
-    for role in ("protect", "files", "up", "guard"):
-        unit = f"threefold-{role}@{settings.system.name}"
-        try:
-            text = (_STARTED_AT_BOOT / f"{unit}.service").read_text(encoding="utf-8")
-        except (OSError, UnicodeError):
-            continue
-        if _runs_folder(text, settings.folder.resolve()) or _is_system_of_host(settings):
-            units[role] = unit
-    if os.path.lexists(_STARTED_AT_BOOT / "threefold-protect-all.service") and _is_system_of_host(settings):
-        units.setdefault("protect", "threefold-protect-all")
-    return units
-
-
-def _runs_folder(unit: str, folder: Path) -> bool:
-    command = next((line for line in unit.split("\n") if line.startswith("ExecStart=")), "")
-    with suppress(ValueError):
-        return bool({str(folder), str(folder / "threefold.toml")} & set(shlex.split(command.replace("%%", "%"))))
-    return False
-
-
-def _is_system_of_host(settings: Settings) -> bool:
-    file = Path(os.environ.get("THREEFOLD_SYSTEMS_DIR") or "/etc/threefold", f"{settings.system.name}.toml")
-    return os.path.lexists(file) and file.resolve().parent == settings.folder.resolve()
 
 
 def _reboot(settings: Settings, config: Path, host: Host) -> SetupItem:

@@ -6,7 +6,6 @@ from typing import Annotated
 
 import typer
 
-from threefold.cli.shared.find_settings import settings_file
 from threefold.cli.shared.options import (
     CONFIG,
     Config,
@@ -14,6 +13,7 @@ from threefold.cli.shared.options import (
     System,
     SystemOptions,
 )
+from threefold.cli.shared.settings_options import settings_file
 
 
 def _settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:

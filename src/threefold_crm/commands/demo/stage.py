@@ -21,7 +21,8 @@ from rich.table import Table
 from rich.text import Text
 
 from threefold.cli.shared import words
-from threefold.cli.shared.output import Output, Terminal
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.terminal import Terminal
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.words import duration, size
 from threefold_crm.demo.narrator import Narrator, Picture

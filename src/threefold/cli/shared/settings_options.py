@@ -1,0 +1,52 @@
+"""The callbacks with which typer finds the settings for --config and for the argument DIR."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import typer
+
+from threefold.cli.shared.find_settings import find_settings, system_file
+from threefold.kernel.errors import BadInput
+
+
+def settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
+    """Callback of ``--config``. ``--system`` and ``--all`` override THREEFOLD_CONFIG."""
+    if context.resilient_parsing:
+        return value
+    if context.params.get("from_stores"):  # it reads no settings of this machine
+        if _source(context, option) == "COMMANDLINE" or context.params.get("system") is not None:
+            raise BadInput(
+                "--from-stores excludes --config and --system", hint="omit them: the stores have the settings"
+            )
+        return value
+    system, every = context.params.get("system"), context.params.get("all_systems")
+    given = {"--config": _source(context, option) == "COMMANDLINE", "--system": system is not None, "--all": every}
+    if len(named := [name for name, is_given in given.items() if is_given]) > 1:
+        raise BadInput(f"{' and '.join(named)} exclude each other", hint="give only one of them")
+    if system is not None:
+        return system_file(system)
+    return find_settings(Path()) if _is_default(context, option) and not every else value
+
+
+def home_folder(context: typer.Context, argument: typer.CallbackParam, value: Path) -> Path:
+    """Callback of the argument DIR, a folder that `threefold init` created."""
+    if not _is_default(context, argument):
+        return value
+    named = os.environ.get("THREEFOLD_CONFIG")
+    if named:
+        return Path(named).parent
+    try:
+        return find_settings(value).parent
+    except BadInput as error:
+        raise BadInput(error.message, hint=f"name one of the folders: {context.command_path} DIR") from None
+
+
+def _is_default(context: typer.Context, parameter: typer.CallbackParam) -> bool:
+    return not context.resilient_parsing and _source(context, parameter) == "DEFAULT"
+
+
+def _source(context: typer.Context, parameter: typer.CallbackParam) -> str:
+    source = context.get_parameter_source(parameter.name or "")
+    return source.name if source is not None else ""
