@@ -278,8 +278,8 @@ def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
         yield f"\n[yellow]{escape(wrapped(_printable(_one_store(made))))}[/]"
     yield ""
     yield "Next:"
-    for each in commands:
-        command, _, remark = each.partition("   # ")
+    for step in commands:
+        command, _, remark = step.partition("   # ")
         yield from [f"  # {remark}:"] if remark else []
         yield f"  {escape(command)}"
 

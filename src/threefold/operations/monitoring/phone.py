@@ -7,8 +7,8 @@ gets the address through a pipe, because every user can read a process's argumen
 from __future__ import annotations
 
 import json
+import subprocess
 from dataclasses import asdict, dataclass
-from subprocess import DEVNULL, PIPE, TimeoutExpired
 from typing import Final
 
 from threefold.kernel.child_process import python_command, start_child
@@ -39,13 +39,19 @@ class Phone:
         order = {"address": asdict(self.address), **notification_of(message)}
         command = python_command(_SENDER, flags=["-P"])
         try:  # in a session of its own, so that the signal which stops this server does not cut a message off
-            sender = start_child(command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, start_new_session=True)
+            sender = start_child(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
         except OSError as error:
             raise Unavailable(f"cannot start the sender: {error.strerror}") from None
         with sender:
             try:
                 reason, _ = sender.communicate(json.dumps(order).encode(), _SENDER_TIMEOUT_S)
-            except TimeoutExpired:
+            except subprocess.TimeoutExpired:
                 sender.kill()
                 raise timed_out(_SENDER_TIMEOUT_S) from None
         if sender.returncode:

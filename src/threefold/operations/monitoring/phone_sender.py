@@ -50,18 +50,18 @@ def _send(address: PhoneAddress, title: str, text: str, urgency: str) -> bool:
     }
     service: Any
     if address.service == "Telegram":
-        service = NotifyTelegram(address.token, [address.target], silent=urgency == "quiet", **options)
+        service = NotifyTelegram(address.token, [address.target], silent=urgency == "quiet", **options)  # type: ignore[no-untyped-call]
         service.notify_url = f"{address.server}/bot"
         markup = f"<b>{html.escape(title, quote=False)}</b>\n{html.escape(text, quote=False)}"
         return bool(service.send(markup, body_format=NotifyFormat.HTML))
     options["priority"] = _PRIORITIES[urgency]
     if address.service == "Gotify":
-        service = NotifyGotify(address.token, fullpath=f"{server.path}/", **options)
+        service = NotifyGotify(address.token, fullpath=f"{server.path}/", **options)  # type: ignore[no-untyped-call]
     else:
         options |= {"user": quote(address.user), "password": quote(address.password)}  # Apprise decodes them
         options["token"] = address.token
         options["auth"] = "token" if address.token else "basic"
-        service = NotifyNtfy([address.target], mode="private", include_image=False, **options)
+        service = NotifyNtfy([address.target], mode="private", include_image=False, **options)  # type: ignore[no-untyped-call]
     return bool(service.send(text, title))
 
 
