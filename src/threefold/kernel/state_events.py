@@ -3,9 +3,11 @@
 from typing import Final
 
 WORKS: Final = "the protection works"
+NOT_YET: Final = "the protection does not work yet"  # since the start of this process
 INTERRUPTED: Final = "the protection is interrupted"
 NOBODY_CAN_SAVE: Final = "nobody can save"
 GOES_ON: Final = "work goes on unprotected"
 OUTAGES: Final = (INTERRUPTED, NOBODY_CAN_SAVE, GOES_ON)  # each is worse than the one before
 STORE_FAILED: Final = "a store is unavailable"
 STORE_RETURNED: Final = "a store is available again"
+ALL: Final = frozenset({WORKS, NOT_YET, *OUTAGES, STORE_FAILED, STORE_RETURNED})

@@ -2,6 +2,7 @@
 
 import io
 import logging
+from dataclasses import replace
 
 import pytest
 
@@ -13,7 +14,8 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up.log_printer import LogPrinter
 from threefold.cli.up.news import News
 from threefold.engine.health.judgement import Health
-from threefold.engine.health.protection import Commits
+from threefold.engine.health.protection import Assessment, Commits, Protection
+from threefold.kernel.finding import Finding, Severity
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.state_log import StateLog
 from threefold.setup.home_folder import HomeFolder
@@ -28,7 +30,7 @@ class Up:
         self._format = LineHandler(io.StringIO()).format
         monkeypatch.delenv("THREEFOLD_LOG")
         self.printer = LogPrinter(Output(), HomeFolder(folder), News(frozenset({"a risky setting"})))
-        self._state = StateLog(self.log)
+        self.state = StateLog(self.log)
         self._capsys = capsys
 
     def log(self, event, *, level="info", **facts):
@@ -42,7 +44,7 @@ class Up:
     def after(self, status, times=3):
         problems = {each.name: "" if each.answers else f"{each.name} cannot be reached" for each in status.stores}
         for _ in range(times):
-            self._state.observe(Condition(Health(*[status.assessment] * 3), problems))
+            self.state.observe(Condition(Health(*[status.assessment] * 3), problems))
         return self.said()
 
 
@@ -74,6 +76,22 @@ def test_an_outage_is_told_when_it_begins_gets_worse_and_ends(up):
     ends, remains = up.after(status_of(silent=("S1",))).splitlines()
     assert ends.endswith("the protection works again")
     assert "store S1 is unavailable" in remains
+
+
+def test_an_outage_is_told_if_the_server_has_been_restarted_into_it(up):
+    up.after(status_of())
+    up.state = StateLog(up.log)
+    assert "the protection is interrupted" in up.after(status_of(silent=ALL))
+    assert "works again" in up.after(status_of())
+
+
+def test_a_primary_that_is_replaced_during_an_outage_does_not_end_it(up):
+    up.after(status_of())
+    up.after(status_of(silent=ALL))
+    reason = Finding("not-production", Severity.CRITICAL, "this primary was replaced")
+    assert up.after(replace(status_of(), assessment=Assessment(Protection.UNPROTECTED, False, (reason,)))) == ""
+    up.log("this primary is not protected", level="error", reason=reason.cause)
+    assert "not protected" in up.said()
 
 
 def test_any_other_fault_is_told_once_with_its_reason_and_hint(up):

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 _COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
-_BEFORE_UNIT: Final = r"(?<=\d) (?=(?:s|ms|min|h|[kMGT]B|UTC)\b)"
+_BEFORE_UNIT: Final = r"(?<=\d) (?=(?:s|ms|min|h|[kMGT]B|UTC|\d\d:\d\d)\b)"
 _PROSE_WORD: Final = re.compile(rf"""(?:`[^`]*`|(?<!\w)'[^']{{0,60}}'(?!\w)|"[^"]{{0,60}}"|{_BEFORE_UNIT}|\S)+""")
 _COMMAND_WORD: Final = re.compile(r"""(?:'[^']*'|"[^"]*"|\$\([^)]*\)|\\.|\S)+""")
 _PROGRAMS: Final = (

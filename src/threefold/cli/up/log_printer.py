@@ -37,7 +37,7 @@ class LogPrinter:
         if (is_log or self.output.verbose) and not self.output.quiet:
             text = f"[{_COLOURS.get(process, 'bold')}]{process:>8}[/] {escape(line)}"
             Terminal(stderr=True).print(text, soft_wrap=True)
-        elif message := self.news.of(line, SystemClock().monotonic()):
+        elif message := self.news.of(process, line, SystemClock().monotonic()):
             if message.is_fault:
                 self.output.warn(escape(message.text))
             else:

@@ -22,8 +22,9 @@ _REASONS: Final = ("what", "reason", "why", "error", "changes")
 _OF_THE_START: Final = ("commits do not wait for the stores yet", "this primary is not protected")
 # Each server reports an outage in its own way. Once the protection has worked, a state event names the cause instead.
 _OF_AN_OUTAGE: Final = re.compile(
-    r"^(waiting|trying again|commits no longer wait|unknown whether commits wait|beginning the next epoch)"
-    r"|too few stores answer|no store answers|\d of \d must|cannot connect to the primary"
+    r"\[warning\] (waiting|trying again|beginning the next epoch)"
+    r"|\] (commits no longer wait|commits wait: too few|unknown whether commits wait)"
+    r"| reason=.*(too few stores answer|\d of \d must|cannot connect to the primary)"
 )
 _REPEAT_AFTER_S: Final = 3600.0
 
@@ -45,22 +46,21 @@ class News:
     _in_outage: bool = False
     _said_at: dict[str, float] = field(default_factory=dict)
 
-    def of(self, line: str, now: float) -> Message | None:
+    def of(self, process: str, line: str, now: float) -> Message | None:
         """Return the message for a line, or None if it belongs only in the log. ``now`` is a monotonic time."""
         record = _RECORD.fullmatch(line)
         if record is None:
             is_warning = line.startswith("warning: ")
             return self._once(line.removeprefix("warning: "), {}, now) if is_warning else None
         event, fields = record["event"], _fields(record["fields"])
-        if change := self._change_of_state(event, fields):
-            return Message(f"{record['time']} {plain(change.text)}", change.is_fault)
+        if event in state_events.ALL:  # a second site's agent logs the same ones
+            change = self._change_of_state(event, fields) if process == "protect" else None
+            return Message(f"{record['time']} {plain(change.text)}", change.is_fault) if change else None
         ends_process = "exit_code" in fields  # the supervisor reports that
-        if record["level"] in {"debug", "info"} or ends_process or event in _OF_THE_START:
+        if record["level"] in {"debug", "info"} or ends_process:
             return None
-        is_loss = "spool" in line or "this disk alone" in event
-        if self._has_worked and _OF_AN_OUTAGE.search(event + record["fields"]) and not is_loss:
-            return None
-        return self._once(event, fields, now)
+        is_said_otherwise = _OF_AN_OUTAGE.search(line) if self._has_worked else event in _OF_THE_START
+        return None if is_said_otherwise else self._once(event, fields, now)
 
     def _change_of_state(self, event: str, fields: dict[str, str]) -> Message | None:
         """Word a state event. That the protection works is news only after an outage."""
@@ -69,6 +69,8 @@ class News:
             return Message(f"store {store} is unavailable ({reason})")
         if event == state_events.STORE_RETURNED:
             return Message(f"store {store} is available again", is_fault=False)
+        if event == state_events.NOT_YET and self._has_worked and not self._in_outage:  # the server was restarted
+            event = state_events.INTERRUPTED
         if event in state_events.OUTAGES:
             is_first = not self._in_outage
             self._in_outage = True

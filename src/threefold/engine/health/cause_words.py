@@ -53,7 +53,7 @@ def what_happened(event: Event) -> str:
     if event.origin is Origin.STORES:
         return _of_stores(event)
     if event.origin is Origin.DATABASE and (error := event.cause.text.partition("wait for the stores: ")[2]):
-        return f"Threefold cannot query PostgreSQL: {error}"
+        return plain(f"Threefold cannot query PostgreSQL: {error}")
     return plain(_OF_WAITING.sub("", event.cause.text))
 
 

@@ -21,12 +21,15 @@ class StateLog:
         self._report = report
         self._previous: object = None
         self._outage: str | None = None  # "" while the protection works, and None until it has
+        self._has_logged_start = False
         self._stores_work: dict[str, bool] = {}
 
     def observe(self, condition: Condition) -> None:
         """Compare the condition with what was logged last."""
         state = condition.assessment
-        outages = [event for event in events_of(state.reasons) if event.is_outage]
+        outages = [
+            event for event in events_of(state.reasons) if event.is_outage or condition.problem in event.findings
+        ]
         problems = condition.store_problems or {}
         seen = (bool(outages), state.goes_on, [name for name, problem in problems.items() if problem])
         has_lasted = seen == self._previous
@@ -36,14 +39,19 @@ class StateLog:
 
         if not outages and (has_lasted or self._outage is None):
             self._log_working(problems)
-        elif outages and has_lasted and self._outage is not None:
+        elif outages and has_lasted:
             event = state_events.NOBODY_CAN_SAVE if state.nobody_can_save else state_events.INTERRUPTED
             self._log_outage(state_events.GOES_ON if state.goes_on else event, "; ".join(map(what_happened, outages)))
 
     def _log_outage(self, event: str, reason: str) -> None:
         """Log the beginning of an outage, and each time that it gets worse."""
+        if self._outage is None:
+            if not self._has_logged_start:
+                self._has_logged_start = True
+                self._report(state_events.NOT_YET, reason=reason)
+            return
         order = ("", *state_events.OUTAGES)
-        if order.index(event) > order.index(self._outage or ""):
+        if order.index(event) > order.index(self._outage):
             self._outage = event
             self._report(event, level="error", reason=reason)
 
