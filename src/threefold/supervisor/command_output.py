@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
-from threefold.kernel.notes import with_kind
+from threefold.kernel.notes import Detail, with_kind
 
 # An error of the command is raised here with the same class, and so with the same exit code.
 _KINDS: Final = {error.kind: error for error in (BadInput, Refused, Fenced, Unavailable, Damaged, NotFound)}
@@ -30,8 +30,10 @@ class CommandOutput:
             self._result, self._error = found, None
         elif kind == "error":
             self._error = found
-        elif kind == "note" or (kind == "progress" and not found.get("done")):
+        elif kind == "note":
             self._note(with_kind(f"  {found.get('text', '')}", found))
+        elif kind == "progress" and not found.get("done"):
+            self._note(Detail(f"  {found.get('text', '')}"))
 
     def result(self, last_line: str, *, despite_error: bool) -> dict[str, Any]:
         """The command's result. Raises its error; with ``despite_error``, only if it has no result."""

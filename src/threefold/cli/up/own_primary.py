@@ -23,6 +23,7 @@ from threefold.cli.up.foreground import renew_sheet
 from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import missing_lines
+from threefold.engine.health.cause_words import plain
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.operations.status.system_status import SystemStatus
@@ -63,7 +64,13 @@ class OwnPrimary:
         self.output.detail("starting three storage servers")
 
     async def reach(self, stack: Stack) -> None:
-        await stack.recover_primary(self.recover, self.output.note)
+        await stack.recover_primary(self.recover, self._note_of_recovery)
+
+    def _note_of_recovery(self, text: str) -> None:
+        if self.output.shows_details:
+            self.output.note(text)
+        elif self.output.is_news(text):
+            self.output.note(plain(str(text)))
 
     async def protect(self, stack: Stack) -> None:
         note = self.output.note
@@ -178,7 +185,7 @@ async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
         output.detail("starting the CRM")
         await stack.start_crm()
         return {} if AS_SERVICE in os.environ else people  # the links would stay in the journal
-    output.note("starting the CRM")
+    output.detail("starting the CRM")
     await stack.start_crm()
     try:
         return {} if AS_SERVICE in os.environ else await stack.run("crm links")
