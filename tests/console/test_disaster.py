@@ -117,7 +117,8 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
         assert (config.parent / "uploads/offer.pdf").read_bytes() == b"an offer"
         assert "threefold up starts this PostgreSQL" in result.text
 
-        commands = [shlex.split(html.unescape(each)) for each in re.findall('"command">(threefold .*?)<', result.html)]
+        shown = re.findall(r'"command">(?:sudo )?\S*(threefold .*?)<', result.html)
+        commands = [shlex.split(html.unescape(each)) for each in shown]
         assert [each[1] for each in commands] == ["keys", "protect", "snapshot", "crm", "recover"], result.text
         exported = here.run(*commands[0][1:], config=config, env={"THREEFOLD_PASSPHRASE": PASSPHRASE})
         assert await exported.ended() == 0, exported.output

@@ -23,6 +23,7 @@ from threefold.engine.health.files_condition import WantedSet, assess_files
 from threefold.engine.health.history import STEP_S, History
 from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.engine.undo.alerts.beacon import Alert, WatchState
+from threefold.kernel.hints import Shell
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher
 from threefold.workflows.status.setup_list import SetupItem
@@ -77,6 +78,13 @@ def test_the_picture_shows_where_the_data_stops(
 def test_files_stop_at_an_agent_that_is_not_connected() -> None:
     _, files = picture_of(status_of(files=NO_AGENT), ()).lanes
     assert ([node.state for node in files.nodes], files.outflow) == (["not stored", "not connected"], "idle")
+
+
+def test_commands_are_spelled_for_the_shell_of_the_visitor() -> None:
+    context = overview.context_of(judged(seen=ENDED), overview.FromSettings((), True, ()), None, None)
+    html = _html("overview_live.html", {**context, "shell": Shell(sudo="sudo ", settings="--system crm")})
+    assert ">sudo threefold guard --now --system crm</code>" in html
+    assert ">sudo threefold protect --system crm</code>" in html
 
 
 def test_a_fault_has_its_cause_and_remedy_and_no_rpo() -> None:

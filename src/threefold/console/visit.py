@@ -16,15 +16,18 @@ from threefold.console.links import Role
 from threefold.console.state import Console
 from threefold.console.systems import System
 from threefold.console.words import TERMS
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.hints import Shell, as_typed
+from threefold.kernel.user_shell import any_shell
 from threefold.kernel.words import duration, size
 from threefold.ui.web import assets
 from threefold.ui.web.undo.view import message_parts
 
 SYSTEM: Final = "/s/{system}"
 TEMPLATES: Final = assets.environment(
-    Path(__file__).parent / "templates", duration=duration, size=size, message_parts=message_parts
+    Path(__file__).parent / "templates", duration=duration, size=size, message_parts=message_parts, as_typed=as_typed
 )
+TEMPLATES.globals["shell"] = Shell()
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +87,15 @@ class Visit:
         return dict(parse_qsl((await self.request.body()).decode(errors="replace")))
 
     def page(self, template: str, status: int = 200, /, **context: Any) -> Response:
-        html = TEMPLATES.get_template(template).render(context, visit=self, terms=TERMS)
+        html = TEMPLATES.get_template(template).render(context, visit=self, terms=TERMS, shell=self._shell())
         return HTMLResponse(html.encode(errors="replace"), status)
+
+    def _shell(self) -> Shell:
+        """Describe the shell in which the visitor types the commands that a system's page shows."""
+        try:
+            return any_shell(self.system.config) if self.system_name else Shell()
+        except ThreefoldError:  # the page that says that the system is unknown
+            return Shell()
 
     def redirect(self, path: str) -> Response:
         """Send the browser to ``path`` below the system's overview."""

@@ -13,7 +13,8 @@ WAL, and `majority.py` says why two of three stores are enough. The other module
   mail server.
 - Text from users: `text_file.py`, `toml_text.py`, `durations.py`, `time_text.py`, `zones.py`, and the rates in
   `rate_limit.py`.
-- Output: `words.py`, `json_value.py`, `sql_text.py`, `progress.py` and `metrics.py`.
+- Output: `words.py`, `json_value.py`, `sql_text.py`, `progress.py` and `metrics.py`. `hints.py` and `user_shell.py`
+  complete the commands in messages.
 - The process: `event_loop.py`, `tasks.py`, `threads.py`, `start_order.py` and `restart_policy.py` run its work.
   `cores.py`, `memory.py`, `cgroups.py`, `malloc.py`, `lean_import.py`, `open_files.py`,
   `run_queue.py` and `machine_id.py` concern its machine.

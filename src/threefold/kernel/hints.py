@@ -32,6 +32,7 @@ _COMMAND: Final = (
 )
 _INVITATION: Final = r"(?:^ *|[:;] |  |&& |\b(?:[Rr]un|[Ss]ee|[Uu]se|[Tt]ry|[Tt]hen|(?:[Ss]|[Rr]es)tart|with|or) )"
 _BEFORE_COMMAND: Final = rf"(?:{_INVITATION}|[`(]|\[[a-z /]+\] ?|^ *(?:\d+\.|[-→]) )$"
+_AFTER_COMMAND: Final = r"$|[`;,.:)\n]|\[/| [ (&#|]"
 # Text that is not for this shell: a line of a unit, of settings or of a Containerfile, and a command in a container.
 _ELSEWHERE: Final = r"^Exec\w+=|^# |pre_promote: $|\bRUN |\b(?:docker|podman|kubectl) [^`;,]*$"
 # Without arguments, these usually name a process or an earlier step.
@@ -114,6 +115,7 @@ def _completed(shell: Shell, found: re.Match[str]) -> str:
         return start + rest
     # A plain word may belong to the sentence. The place after the verb is right in any case.
     may_be_sentence = re.search(r" [a-z]+(?: |$)", rest) and not _line_before(found).endswith("`")
-    if may_be_sentence or {"--", "\\"} & set(rest.split()):
+    ends_here = re.match(_AFTER_COMMAND, found.string[found.end() :])
+    if may_be_sentence or not ends_here or {"--", "\\"} & set(rest.split()):
         return f"{start} {shell.settings}{rest}"
     return f"{start}{rest} {shell.settings}"

@@ -51,6 +51,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
         ("then start `threefold up`", "then start `sudo threefold up dr`"),
         ("run `threefold service install`", "run `sudo threefold service install dr`"),
         ("stop it:  kill -INT $(head -1 /x)", "stop it:  sudo kill -INT $(sudo head -1 /x)"),
+        ("threefold eject --to . --quiet", "sudo threefold eject --config F --to . --quiet"),
         ("see journalctl -u x", "see sudo journalctl -u x"),
         ("chown a: /x && chmod o+x /y", "sudo chown a: /x && sudo chmod o+x /y"),
         ("apt-get install a && echo b >> /etc/c", "sudo apt-get install a && echo b | sudo tee -a /etc/c"),
