@@ -16,8 +16,8 @@ from threefold.kernel.words import size
 _MB: Final = 10**6
 _MIB: Final = 2**20
 MIN_LIMIT_BYTES: Final = 120 * _MB
-USUAL_BYTES: Final = 140 * _MB  # without a limit, and without the lists
-PACKS_IN_FLIGHT: Final = 4
+USUAL_BYTES: Final = 125 * _MB  # without a limit, and without the lists
+PACKS_IN_FLIGHT: Final = 3
 
 _PROGRAM_BYTES: Final = 80 * _MB  # Python, the libraries and the connections
 _BYTES_PER_CHUNK: Final = 850  # at the peak, while the manifest is encoded

@@ -13,6 +13,7 @@ from tests.support.waiting import HANG_S, until
 from threefold.kernel.errors import Damaged
 from threefold.storage.quorum import object_keys, recovery_reader
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
+from threefold.storage.quorum.slot_view import Keep
 from threefold.storage.stores.opening import StoreConfig, open_store
 from threefold.storage.stores.store import ABSENT, ObjectStore, Page
 
@@ -92,7 +93,7 @@ async def test_an_extent_without_wal_has_the_same_positions(stores: Stores) -> N
     await _write_epoch(stores, SEGMENT + 700)
     await _write_epoch(stores, 700)
     whole = await read_extent(stores, KEYRING, CLOCK)
-    lean = await read_extent(stores, KEYRING, CLOCK, without_wal=True)
+    lean = await read_extent(stores, KEYRING, CLOCK, keeps=Keep.HEADER)
     assert (lean.pieces(), lean.found.segment) == (whole.pieces(), whole.found.segment)
     assert {each.payload + each.body for each in lean.found.recent if each.header.slot} == {b""}
 

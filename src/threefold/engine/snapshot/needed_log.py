@@ -19,6 +19,7 @@ from threefold.postgres.wal.layout import segment_no, segment_start
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.parts import part_of
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
+from threefold.storage.quorum.slot_view import Keep
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.presence import Presence, has_one, presence_of
 
@@ -70,7 +71,7 @@ async def snapshot_log(
 
     Raises like `read_extent`, and Refused if the backup needs WAL from before this part of the log.
     """
-    extent = await read_extent(stores, keyring, clock, without_wal=True)
+    extent = await read_extent(stores, keyring, clock, keeps=Keep.HEADER)
     if start < extent.start:
         raise Refused(
             f"the snapshot cannot be recovered: it needs WAL from {start} on, and this part of the log begins at "

@@ -16,6 +16,7 @@ from threefold.kernel.time_text import iso
 from threefold.kernel.words import plural
 from threefold.storage.quorum.object_keys import FORMAT, WAL
 from threefold.storage.quorum.recovery_reader import Extent, read_extent
+from threefold.storage.quorum.slot_view import Keep
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.absence import absent_objects, silent_stores
@@ -40,7 +41,7 @@ async def assess_database(vault: Vault, before: Damage, suspects: Collection[str
     summaries = catalogue.summaries
     try:
         extent = await read_extent(
-            vault.stores, vault.keyring, vault.clock, hurried=True, checks_end=True, without_wal=True
+            vault.stores, vault.keyring, vault.clock, hurried=True, checks_end=True, keeps=Keep.HEADER
         )
     except UnknownMasterKey:
         raise
@@ -190,7 +191,7 @@ class _Search:
             vault = self._vault
             try:
                 self._extents[part] = await read_extent(
-                    vault.stores, vault.keyring, vault.clock, hurried=True, part=part, without_wal=True
+                    vault.stores, vault.keyring, vault.clock, hurried=True, part=part, keeps=Keep.HEADER
                 )
             except UnknownMasterKey:
                 raise

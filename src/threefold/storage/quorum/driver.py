@@ -36,6 +36,7 @@ from threefold.storage.stores.store import (
 
 # The maximum number of abandoned reads of one store. Each holds a connection, and so a file descriptor.
 _MAX_ABANDONED_READS = 128
+_MAX_ABANDONED_LEAN_READS = 16
 _LARGE_PREFIXES = (object_keys.LOG, object_keys.BUNDLES, object_keys.WAL)
 
 
@@ -76,12 +77,16 @@ def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence
 class Driver:
     """Performs the protocol's requests on real stores, and runs its procedures (requests.py) to their end."""
 
-    def __init__(self, stores: Mapping[str, ObjectStore], clock: Clock, *, one_copy: bool = False) -> None:
+    def __init__(
+        self, stores: Mapping[str, ObjectStore], clock: Clock, *, one_copy: bool = False, lean: bool = False
+    ) -> None:
         """With ``one_copy``, an entry crosses a full line only once, and the other stores' answers are *unknown*.
 
-        That suits a reader that needs the WAL, but need not know which of it is on two stores.
+        That suits a reader that needs the WAL, but need not know which of it is on two stores. With ``lean``, fewer
+        reads of a slow store continue in the background, where each fills a buffer.
         """
         self._one_copy = one_copy
+        self._max_abandoned = _MAX_ABANDONED_LEAN_READS if lean else _MAX_ABANDONED_READS
         self._stores = stores
         self._clock = clock
         self._abandoned: set[asyncio.Task[Answer]] = set()
@@ -150,6 +155,7 @@ class Driver:
                         if FORMAT in read:
                             empty |= _lacks_format(step, answers)
                         step = procedure.send(answers)
+                        del answers  # up to three copies of each entry, which the next step does not need
         except StopIteration as done:
             result: T = done.value
             return result
@@ -242,5 +248,5 @@ class Driver:
             reads = self._abandoned_reads.setdefault(request.store, {})
             reads[task] = None
             task.add_done_callback(lambda done: reads.pop(done, None))
-            for oldest in list(reads)[: max(len(reads) - _MAX_ABANDONED_READS, 0)]:
+            for oldest in list(reads)[: max(len(reads) - self._max_abandoned, 0)]:
                 oldest.cancel()

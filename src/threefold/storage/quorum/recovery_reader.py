@@ -125,7 +125,7 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     cache: EntryCache | None = None,
     checks_end: bool = False,
     one_copy: bool = False,
-    without_wal: bool = False,
+    keeps: Keep | None = None,
 ) -> Extent:
     """Find out which WAL the stores hold: where a part of the log begins and ends, and on which timelines.
 
@@ -137,12 +137,13 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     - ``cache`` has the settled entries of earlier reads, which are not read again.
     - ``checks_end`` is as in `read_log`. It does not apply to a single store, whose log may end early.
     - With ``one_copy``, each entry crosses a full line only once. It is then in the tail, although it may be settled.
-    - ``without_wal`` saves memory for a caller that needs only positions. No WAL can be read with that extent.
+    - ``keeps`` saves memory, for a few more round trips. With HEADER, the extent has positions, but gives no WAL.
 
     Raises NotFound only if there is no log or no such part, Damaged if the log cannot be read, BadInput for a wrong
     master key, Unavailable if too few stores answer, Refused if the stores have different logs.
     """
-    driver = Driver(stores, clock, one_copy=one_copy)
+    keeps = keeps or _kept_with_wal(cache)
+    driver = Driver(stores, clock, one_copy=one_copy, lean=keeps is not Keep.ALL)
     decisive = min(QUORUM, len(stores))
     statuses = await _read_statuses(driver, tuple(stores), clock, decisive, min(timeout_s, _FORMAT_TIMEOUT_S))
     found_format = agreed_format(statuses, keyring, decisive)
@@ -154,7 +155,6 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     for sentence in notes:
         note(sentence)
     codec = Codec(keyring, found_format.log)
-    keeps = Keep.HEADER if without_wal else _kept_with_wal(cache)
     scope = Scope(members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True, keeps=keeps)
     while True:
         if cache is not None:

@@ -223,15 +223,23 @@ def first_stride(scope: Scope) -> int:
     return _STRIDE if scope.settled is None else _STRIDE_AFTER_CACHE
 
 
+def _next_lean_stride(stride: int, entries: Sequence[LogObject]) -> int:
+    """Return how many entries like these fit into `_LEAN_STRIDE_BYTES`, but at most twice ``stride``."""
+    if not entries:
+        return stride
+    fitting = _LEAN_STRIDE_BYTES * len(entries) // sum(len(each.body) for each in entries)
+    has_much_wal = sum(len(each.payload) for each in entries) > _LEAN_STRIDE_BYTES  # it may compress well
+    return max(min(fitting, 2 * stride, _STRIDE if has_much_wal else _STRIDE_MAX), _LEAN_STRIDE)
+
+
 def next_stride(scope: Scope, stride: int, views: Sequence[SlotView]) -> int:
     """Return how many slots to read in parallel next: more while the entries are small, and fewer if they are large.
 
     ``views`` are the ``stride`` slots that were read last. The bytes received for them from all stores decide.
     """
+    if scope.keeps is not Keep.ALL:
+        return _next_lean_stride(stride, [view.entry for view in views if view.entry is not None])
     received = sum(len(view.entry.body) * len(view.copies) for view in views if view.entry is not None)
-    largest = max((len(view.entry.payload) for view in views if view.entry is not None), default=0)
-    if scope.keeps is not Keep.ALL and largest * _STRIDE > _LEAN_STRIDE_BYTES and received > _STRIDE_BYTES:
-        return max(_LEAN_STRIDE_BYTES // largest, _LEAN_STRIDE)
     if received > _STRIDE_BYTES:
         return max(stride // 2, _STRIDE)
     return min(max(stride * 2, _STRIDE), _STRIDE_MAX) if 2 * received <= _STRIDE_BYTES else stride

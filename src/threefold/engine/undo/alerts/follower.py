@@ -28,7 +28,7 @@ from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.objects import Codec, LogObject
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
 from threefold.storage.quorum.requests import Procedure
-from threefold.storage.quorum.slot_view import Scope, read_slots
+from threefold.storage.quorum.slot_view import Keep, Scope, read_slots
 from threefold.storage.stores.store import ObjectStore
 
 _TIMEOUT_S: Final = 20.0
@@ -55,9 +55,10 @@ class _FollowedLog:
 
     async def read(self, start: Lsn, end: Lsn, *, may_stop: bool = False) -> AsyncGenerator[tuple[int, Lsn, bytes]]:
         """Read the WAL from ``start`` to ``end`` from the stores, in pieces with their timeline and position."""
+        del may_stop  # the watch always fetches little ahead: its memory matters more than its speed
         needs_dropped = start < self.dropped.stop and self.dropped.start < end
         extent = await self._whole_extent() if needs_dropped else self.extent
-        pieces = read_wal(self.stores, self.keyring, self.clock, extent, start=start, end=end, may_stop=may_stop)
+        pieces = read_wal(self.stores, self.keyring, self.clock, extent, start=start, end=end, may_stop=True)
         async with aclosing(pieces):
             async for piece in pieces:
                 yield piece
@@ -65,7 +66,9 @@ class _FollowedLog:
     async def _whole_extent(self) -> Extent:
         """Open the log again, once, to get the dropped entries. Raises Unavailable if it has another history by now."""
         if self._whole is None:
-            self._whole = await read_extent(self.stores, self.keyring, self.clock, hurried=True, part=self.extent.part)
+            self._whole = await read_extent(
+                self.stores, self.keyring, self.clock, hurried=True, part=self.extent.part, keeps=Keep.WAL
+            )
         if self._whole.timeline != self.extent.timeline or self._whole.end < self.extent.end:
             raise Unavailable("the end of the log has changed during the check", hint="the next check repeats it")
         return self._whole
@@ -106,7 +109,7 @@ class LogFollower:
         if known is not None and leader is not None and not self._has_fallen_silent(leader):
             self._extent = await self._extend(known, leader)
         if self._extent is None:
-            self._extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True)
+            self._extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True, keeps=Keep.WAL)
             self._dropped = range(0)
         return _FollowedLog(self._stores, self._keyring, self._clock, self._extent, self._dropped)
 
