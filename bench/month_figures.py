@@ -18,19 +18,21 @@ from threefold.operations.upkeep.listing import union
 from threefold.setup.home import Home
 from threefold.storage.kinds import KINDS
 from threefold.storage.quorum.objects import SEAL_BYTES
+from threefold.storage.stores.read_turns import READS_AT_ONCE
 from threefold.workflows.guard_process import guard_pid
 
 _PREFIXES: Final = [kind.prefix for kind in KINDS if kind.forms]
 _PERMANENT: Final = ("epochs", "log seals", "files/claims", "files/runs")  # invariant 4, and files/compaction.py
 _MAX_PERMANENT_KB_A_DAY: Final = 10
 _TOLERANCE: Final = 1.1
-# By how much a figure may also differ, by its unit. Each thread's heap keeps freed memory (kernel/malloc.py), and a
+# By how much a figure may also differ, by its unit. The heap keeps freed memory (kernel/malloc.py), and a
 # storage server compacts its journal only above 64 MiB.
 _NOISE: Final = {"MB of memory": 8, "open files": 1, "kB local": 20, "objects": 2, "kB stored": 50}
 _NOISE |= {"MB on disk": 84, "threads": (os.cpu_count() or 1) + 4}  # the threads of asyncio's pool start on demand
 _NOISE_OF_ENTRIES: Final = 100  # the log's entries and bundles since the last segment
 # The DRaaS server has dozens of threads that start and end on demand. Its memory varies by 20 MB from day to day.
 _NOISE_OF_DRAAS_SERVER_MB: Final = 24
+_THREADS_OF_READS: Final = 3 * READS_AT_ONCE  # they stay for a while after each walk of the log
 
 Figure = tuple[str, str]  # the unit, and what is measured
 Sample = Mapping[Figure, float]
@@ -59,6 +61,8 @@ class Trend:
             noise *= _NOISE_OF_ENTRIES
         elif (self.unit, self.name) == ("MB of memory", "protect"):
             noise = _NOISE_OF_DRAAS_SERVER_MB
+        elif self.unit == "threads":
+            noise += _THREADS_OF_READS
         is_higher = self.thirds[2] > self.thirds[1] * _TOLERANCE + noise
         return is_higher and (self.stays_higher or self.unit == "MB of memory")
 

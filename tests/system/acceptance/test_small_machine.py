@@ -6,7 +6,7 @@ import pytest
 from bench.memory import run_life
 from bench.small_machine import NoCgroupError
 
-from threefold.kernel.snapshot_memory import MIN_LIMIT_BYTES
+from threefold.kernel.snapshot_memory import MIN_LIMIT_BYTES, USUAL_BYTES
 
 
 @pytest.mark.extra
@@ -15,5 +15,5 @@ def test_a_whole_life_fits_into_1_gb() -> None:
         peaks = run_life(machine_mb=1000, database_mb=300, rest_s=30)
     except NoCgroupError as error:
         pytest.skip(str(error))
-    assert 0 < peaks["snapshot"].by_process["snapshot"] <= 135
+    assert 0 < peaks["snapshot"].by_process["snapshot"] <= USUAL_BYTES / 1e6
     assert 0 < peaks["limited snapshot"].by_process["snapshot"] <= MIN_LIMIT_BYTES / 1e6

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from math import isinf
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION
 from threefold.engine.health.agent_links import agent_command
@@ -20,7 +20,9 @@ from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import duration, exact_duration
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring.condition import Condition
-from threefold.operations.monitoring.stored_facts import Drills
+
+if TYPE_CHECKING:  # the files agent needs none of what this imports
+    from threefold.operations.monitoring.stored_facts import Drills
 
 _STORE: Final = "store/"
 _FIRST_TASK_GRACE_S: Final = 3600.0
