@@ -39,7 +39,7 @@ class _Plugin:
         return open_crm_database(dsn, password, parts.clock)
 
     def internal_tables(self) -> str:
-        from threefold_crm.wiring.undo_rules import INTERNAL_TABLES
+        from threefold_crm.wiring.internal_tables import INTERNAL_TABLES
 
         return INTERNAL_TABLES
 

@@ -20,24 +20,8 @@ from threefold.kernel.errors import Refused
 from threefold_crm.erasing import other_records
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, FieldType
+from threefold_crm.wiring.internal_tables import INTERNAL, IS_CRM
 
-_IS_CRM: Final = """
-    SELECT has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE')
-    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_proc p ON pronamespace = n.oid
-    WHERE nspname = 'crm' AND relname = 'erasures' AND proname = 'write_log'"""
-# Besides logs and queues, these hold copies of personal data that no id connects to a person.
-# An undo of the mail tables would send or file a message a second time.
-_INTERNAL: Final = {
-    *("log", "erasures", "migrations", "deliveries", "webhook_feed", "batches", "views"),
-    *("imports", "import_chunks", "import_records", "import_account_keys", "import_meanings"),
-    *("outgoing_mail", "mail_server", "mail_tokens", "mail_references", "incoming_mail", "mailboxes", "mail_copies"),
-    *("accepted_lists", "case_activity", "case_reads", "notifications", "notification_choices"),
-    *("incidents", "incident_entries", "incident_steps", "incident_scopes", "damage_costs"),
-    *("outreach_messages", "outreach_recipients", "outreach_attempts", "plan_reminders"),
-}
-INTERNAL_TABLES: Final = f"""
-    SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE EXISTS ({_IS_CRM})
-    AND (nspname = 'edge' OR nspname = 'crm' AND relname = ANY ('{{{",".join(sorted(_INTERNAL))}}}'))"""
 _HIDDEN: Final = {"blobs", "webhooks", "merges", "deletions"}
 _WITH_RECORD_ID: Final = ("tasks", "taggings", "attachments")
 _OWNERS: Final = ("contact_id", "query_id", "request_id", "record_id")
@@ -75,7 +59,7 @@ _AUDIT: Final = """
 
 async def rules_for(ledger: Path | None, session: Session) -> ApplicationRules:
     """The CRM's rules for its database, and the general ones for any other. Raises Refused, Damaged."""
-    readable = await session.value(_IS_CRM)
+    readable = await session.value(IS_CRM)
     if readable is None:
         return ApplicationRules()
     if not readable:
@@ -115,7 +99,7 @@ class CrmRules(ApplicationRules):
             raise Refused("the transaction erased a customer on request", hint="an erasure cannot be taken back")
 
     def writes(self, table: Table) -> bool:
-        return table.schema != "edge" and not (table.schema == "crm" and table.relation in _INTERNAL)
+        return table.schema != "edge" and not (table.schema == "crm" and table.relation in INTERNAL)
 
     def shows(self, table: Table) -> bool:
         return self.writes(table) and not (table.schema == "crm" and table.relation in _HIDDEN)

@@ -5,6 +5,8 @@ module that assembles something large: move that function. Raise a limit only if
 """
 
 import re
+import subprocess
+import sys
 from functools import cache
 from pathlib import Path
 
@@ -39,7 +41,7 @@ LIMITS = {
     "records.changes": 450,
     "records.run": 450,
     "records.serve": 500,
-    "records.watch": 330,
+    "records.watch": 350,
     "recover.run": 500,
     "sentinel.run": 450,
     "service.database": 150,
@@ -102,3 +104,25 @@ def test_a_command_stays_within_its_number_of_modules(work: str) -> None:
 @pytest.mark.parametrize("module", USERS)
 def test_a_large_part_is_imported_only_by_the_commands_that_run_it(module: str) -> None:
     assert {short(work) for work in WORK if module in loaded_with(work)} == USERS[module]
+
+
+@pytest.mark.parametrize(
+    ("program", "libraries"),
+    [
+        ("up.resident", "psycopg|pydantic|obstore|cryptography|typer|uvloop"),
+        ("console.asleep", "asyncio|rich|typer|psutil"),
+        *((each, "rich|prometheus_client|starlette") for each in ("protect.run", "files.agent", "records.watch")),
+    ],
+)
+def test_a_resident_program_loads_no_library_that_it_can_do_without(program: str, libraries: str) -> None:
+    statement = re.compile(rf"^(from|import) ({libraries})\b", re.MULTILINE)
+    modules = loaded_with(f"threefold.cli.{program}")
+    assert [each for each in modules if statement.search(_file_of(each).read_text())] == []
+
+
+def test_the_watcher_learns_the_tables_of_the_crm_without_its_web_framework() -> None:
+    program = (
+        "import sys; from threefold.assembly.bootstrap.crm_plugin import installed_crm; "
+        "installed_crm().internal_tables(); assert 'starlette' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)

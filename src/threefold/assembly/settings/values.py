@@ -127,7 +127,9 @@ Listen = Annotated[str, AfterValidator(is_host_and_port), BeforeValidator(clean)
 class Section(BaseModel):
     """One table of the file; an unknown key is an error."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(
+        frozen=True, extra="forbid", defer_build=True
+    )  # few sections need a validator of their own
 
     @field_validator("*", mode="before")
     @classmethod

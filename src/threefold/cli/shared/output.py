@@ -209,12 +209,3 @@ def _without_markup(part: RenderableType) -> str:
     from threefold.cli.shared.terminal import plain_text
 
     return plain_text(part)
-
-
-def __getattr__(name: str) -> Any:
-    """Offer `Terminal` under its former name."""
-    if name != "Terminal":
-        raise AttributeError(name)
-    from threefold.cli.shared.terminal import Terminal
-
-    return Terminal

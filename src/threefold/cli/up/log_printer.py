@@ -11,7 +11,8 @@ from typing import Final
 from rich.markup import escape
 
 from threefold.assembly.telemetry import is_journal
-from threefold.cli.shared.output import Output, Terminal
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.terminal import Terminal
 from threefold.cli.up.news import News
 from threefold.kernel.clock import SystemClock
 from threefold.setup.home_folder import HomeFolder
