@@ -14,9 +14,11 @@ import pytest
 from tests.support.sites.lost_site import sheet_commands
 from tests.support.storage.memory import MemoryStore
 from threefold.assembly.bootstrap.components import open_stores
+from threefold.assembly.bootstrap.files_secrets import store_keys
 from threefold.assembly.settings.drill import DrillPlan
 from threefold.assembly.settings.sections import Settings, load, section_of
 from threefold.assembly.settings.toml_tables import to_text, with_keys_switched_on
+from threefold.assembly.settings.values import warn_of_secret
 from threefold.cli.store import hidden_objects
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import StepKind
@@ -237,6 +239,13 @@ def test_the_sheet_has_no_secret_and_its_stores_can_be_typed(tmp_path: Path, mon
         ("b", "https://b.invalid", None),
         ("c", "https://c.invalid", "secret-of-c"),
     ]
+
+
+def test_a_store_without_credentials_causes_no_warning_about_its_secret(tmp_path: Path) -> None:
+    settings, _ = _folder(tmp_path, _reading())
+    warn_of_secret.cache_clear()
+    store_keys(settings)
+    assert warn_of_secret.cache_info().currsize == 0
 
 
 def test_tables_survive_their_text() -> None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.assembly.bootstrap.no_credentials import lacks_credentials
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.source import excluding
@@ -50,6 +51,8 @@ def store_keys(settings: Settings) -> dict[bytes, str]:
     """Text by which a file with a store's secret key is recognised, with the store's name."""
     found: dict[bytes, str] = {}
     for store in settings.store:
+        if lacks_credentials(settings, store):  # reading its empty secret would log a warning
+            continue
         with suppress(ThreefoldError):
             reference, variables = store.secret, _KEY_VARIABLES.get(store.url.partition(":")[0], ())
             keys = [settings.secret(reference)] if reference else [os.environ.get(each, "") for each in variables]

@@ -9,7 +9,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, store_argument, variables_of
+from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
 from threefold.assembly.settings.places import has_private_address
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
@@ -119,6 +119,8 @@ def login_of(settings: Settings, store: Store) -> str:
 
 def _azure_account(settings: Settings, store: Store) -> str:
     """Return the account's name with a blank after it, or "". It is a part of the address, and no secret."""
+    if lacks_credentials(settings, store):
+        return ""
     with suppress(ThreefoldError):
         if store.access_key_id and _AZURE_ACCOUNT.fullmatch(name := settings.secret(store.access_key_id)):
             return f"{name} "
