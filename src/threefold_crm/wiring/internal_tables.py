@@ -1,4 +1,5 @@
 """The CRM's tables that no undo changes. Every `records watch` reads them, so this imports nothing of the CRM."""
+# ruff: noqa: S608 - the query has only constants
 
 from __future__ import annotations
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 import pickle
 import sys
+from asyncio import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from subprocess import DEVNULL
 from typing import Final
 
 from threefold.cli.shared.output import Output
@@ -73,7 +73,11 @@ async def _passes_trial(state: UpState) -> bool:
     command = python_command("threefold", flags=["-P"])
     with _in_memory(state) as file:
         child = await start_child_async(
-            command, stdin=file, stdout=DEVNULL, stderr=DEVNULL, env=os.environ | {RESIDENT: TRIAL}
+            command,
+            stdin=file,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            env=os.environ | {RESIDENT: TRIAL},
         )
     return await child.wait() == 0
 
