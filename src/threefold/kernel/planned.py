@@ -10,6 +10,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 
 STOP_MARK: Final = "THREEFOLD_PLANNED_STOP"  # names the file that a unit creates before a restart or a reboot
+POWER_OFF: Final = ".off"  # the suffix of that file if the machine shuts down without a reboot
 HAND_OVER: Final = "run/hand-over"  # see supervisor/hand_over.py
 _STALLED_S: Final = 600.0
 _TURN_S: Final = 300.0
@@ -58,6 +59,11 @@ def is_stop_planned(system: str, clock: Clock) -> bool:
     The units of earlier releases create no mark, but take turns for a restart.
     """
     return _is_recent(Path(os.environ.get(STOP_MARK) or f"/run/threefold@{system}.turn"), _TURN_S, clock)
+
+
+def is_powering_off(clock: Clock) -> bool:
+    """Decide whether systemd stops this process to shut the machine down. Hypervisors restart a guest in this way."""
+    return STOP_MARK in os.environ and _is_recent(Path(os.environ[STOP_MARK] + POWER_OFF), _TURN_S, clock)
 
 
 def _is_recent(path: Path, limit_s: float, clock: Clock) -> bool:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.planned import STOP_MARK
+from threefold.kernel.planned import POWER_OFF, STOP_MARK
 from threefold.service.roles import bridge_name
 from threefold.setup.service_state import SERVICE_STATE, production_dir
 
@@ -54,6 +54,7 @@ STORE_PORT: Final = "THREEFOLD_STORE_PORT"  # in a local store's unit: its metri
 _TARGETS: Final = "THREEFOLD_METRICS_TARGETS"
 _IS_RESTART: Final = "systemctl list-jobs --no-legend %n | grep -qw restart"
 _IS_REBOOT: Final = "systemctl list-jobs --no-legend | grep -q -e reboot.target -e kexec.target"
+_IS_SHUTDOWN: Final = "systemctl is-system-running | grep -q stopping"
 _SEND_LAST_ALERTS: Final = frozenset({"protect", "files", "up"})
 _WATCH_LIMIT: Final = "/proc/sys/fs/inotify/max_user_watches"
 _SETTLE_S: Final = 2  # from READY until a process can take over, or a store is used again
@@ -264,12 +265,13 @@ def _stop_mark(service: Service) -> str:
 
 
 def _mark_planned_stop(service: Service) -> Iterator[str]:
-    """Write the command that marks a restart or a reboot. If a bridge has failed to start, the service may fail too."""
+    """Write the commands that mark a restart or a shutdown. If a bridge has not started, the service may fail too."""
     if mark := _stop_mark(service):
         restarts = _IS_RESTART
         if service.bridged:
             restarts += f" && systemctl is-active -q {bridge_name(service.name)}.service"
         yield f"ExecStop=-+/bin/sh -c 'if {restarts} || {_IS_REBOOT}; then touch {mark}; else rm -f {mark}; fi'"
+        yield f"ExecStop=-+/bin/sh -c 'if {_IS_SHUTDOWN}; then touch {mark}{POWER_OFF}; fi'"
 
 
 def _kill_mode(service: Service) -> Iterator[str]:

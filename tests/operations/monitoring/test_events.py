@@ -9,7 +9,7 @@ from dataclasses import asdict, replace
 
 import pytest
 
-from tests.support.monitoring.simulation import NAMES, WAITING, Node
+from tests.support.monitoring.simulation import NAMES, WAITING, Node, world
 from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION
 from threefold.engine.health.checks import Check
@@ -27,6 +27,7 @@ from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.notifier import Grouping, Notifier
 from threefold.postgres.host_choice import Host, HostState, Role
 
+__all__ = ["world"]
 JARGON = r"DRaaS|epoch|leader|voting|timeline|durability|RPO|guard(?! --now)|slot|scrub|sentinel|fence|bridge"
 GOING_ON = replace(WAITING, problems=(commit_finding(Effect.UNCONFIRMED, GOES_ON),))
 NOT_SET_UP = replace(WAITING, problems=problems(PrimaryState(False, "", "on"), sync=True))
@@ -55,7 +56,7 @@ class Office:
             return self.found
 
         node = Node(self.world, leads=leads)
-        node.run_checks(Check("any", "", found, ("data-lost", "own-disk", "scrub", "snapshot"), every_s=5))
+        node.run_checks(Check("any", "", found, ("data-lost", "own-disk", "scrub", "snapshot", "slots"), every_s=5))
         node.monitor.setup = self.setup
         self.connect(node.monitor.notifier, machine)
         return node
@@ -180,6 +181,7 @@ async def test_without_a_limit_the_decision_to_go_on_is_news(office) -> None:
 async def test_a_full_disk_that_stops_postgresql_is_one_event(office) -> None:
     office.node()
     office.found = [Finding("own-disk", Severity.WARNING, "the disk of /dr has only 0 B free", "free room")]
+    office.found.append(Finding("slots", Severity.WARNING, "400 B of WAL will fill the primary's disk"))
     office.world.commits = NO_DATABASE
     assert await office.after(100) == ["protection began"]
     assert office.text.startswith("crm: CRITICAL: the disk of /dr")

@@ -28,6 +28,7 @@ _PLAIN: Final = (
     (r"the guard(?![/\w-])", "the service that limits the wait"),
     (r"the WAL for replication slot \w+", "the changes that the stores lack"),
     (r"(?P<keep>\b(a|no|the|newest|last) )scrub\b", r"\g<keep>check of the stored data"),
+    (r"replication slot threefold\w* keeps (.*?) of WAL", r"PostgreSQL keeps \1 of WAL for Threefold"),
     (r"durability is async", "the settings allow that"),
     (r"is (filling|being filled)", "is receiving its copy"),
 )

@@ -96,7 +96,7 @@ def events_of(findings: Iterable[Finding]) -> tuple[Event, ...]:
     for fault in faults:
         own = shown[fault] if shown[fault] in origins else None
         explaining = next((each for each in origins if each in _explanations(fault)), None)
-        groups.setdefault(own or explaining or subject_of(fault), []).append(fault)
+        groups.setdefault(own or explaining or _subject_among(fault, faults), []).append(fault)
     return tuple(event for key, members in groups.items() for event in _events(key, members, shown))
 
 
@@ -124,6 +124,12 @@ def subject_of(finding: Finding) -> str:
     if finding.kind in _SHARED_SUBJECTS:
         return _SHARED_SUBJECTS[finding.kind] + finding.id.removeprefix(finding.kind)
     return finding.id
+
+
+def _subject_among(fault: Finding, faults: Sequence[Finding]) -> str:
+    """Return a fault's subject. The forecast that a disk will be full belongs to a disk that already is."""
+    is_forecast = fault.id == "slots" and "will fill the primary's disk" in fault.text
+    return subject_of(next(filter(is_full_disk, faults), fault) if is_forecast else fault)
 
 
 def _origin_shown_by(fault: Finding, faults: Sequence[Finding]) -> Origin | None:

@@ -69,7 +69,8 @@ def of_outage(events: Sequence[Event], setup: Setup) -> Account:
     disks = [each for each in findings if is_full_disk(each)][:1]
     happened = [*(each.cause.removesuffix(ON_OWN_DISK) for each in disks), *map(what_happened, causes)]
     meaning, points = _meaning(findings, causes, setup)
-    steps = [*(each.remedy for each in disks), *(_remedy(each, setup) for each in causes)]
+    steps = [each.remedy for each in disks]
+    steps += [_remedy(each, setup) for each in causes if not (disks and _is_on_own_disk(each))]
     if "stopped" in points:
         steps += setup.way_out.splitlines()
     points |= {CAUSE + (each.origin or each.cause.id) for each in known if not _may_await_stores(each, known)}
@@ -90,6 +91,10 @@ def of_outage_end(endings: Sequence[Finding], remaining: Sequence[Finding]) -> A
 def sentence(text: str) -> str:
     """Give a clause its capital letter and its full stop."""
     return f"{text[:1].upper()}{text[1:].removesuffix('.')}."
+
+
+def _is_on_own_disk(event: Event) -> bool:
+    return any(ON_OWN_DISK in each.text for each in event.findings)
 
 
 def _may_await_stores(event: Event, events: Sequence[Event]) -> bool:

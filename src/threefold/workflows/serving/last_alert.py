@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from typing import Final, Self
 
 from threefold.assembly.bootstrap.components import open_parts, primary_of
-from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.bootstrap.guard import guard_files, is_on_this_machine
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.engine.health.commit_rules import our_standbys
@@ -17,7 +17,7 @@ from threefold.engine.health.commit_wait import PrimaryState
 from threefold.engine.protect.primary_watch import PrimaryLink
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.planned import STOP_MARK, handed_over, is_stop_planned
+from threefold.kernel.planned import STOP_MARK, handed_over, is_powering_off, is_stop_planned
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.store_access import StoreAccess
@@ -75,6 +75,8 @@ class LastAlert:
 
     def _is_planned(self) -> bool:
         """Decide whether a successor is on its way, however long it needs. If it then fails, it reports that itself."""
+        if is_powering_off(self._clock) and is_on_this_machine(self._dsn or self._settings.system.dsn):
+            return True  # PostgreSQL stops too, so no commit waits
         name = "protect" if self._standby == APPLICATION_NAME else self._standby.removeprefix(f"{APPLICATION_NAME}_")
         is_handed_over = STOP_MARK not in os.environ and name in handed_over(self._settings.folder)
         return is_handed_over or is_stop_planned(self._settings.system.name, self._clock)
