@@ -101,6 +101,13 @@ def test_a_stopped_up_is_the_cause_of_its_silent_stores(printed):
     assert "do not answer hint: threefold up /dr" in printed(status_of(silent=ALL), folder=Path("/dr"))
 
 
+@pytest.mark.parametrize("has_database", [True, False])
+def test_a_stopped_up_explains_only_the_postgresql_that_it_runs(has_database):
+    status = status_of(silent=ALL, commits=Commits(None, "Connection refused"))
+    lines = summary.protection_lines(status, Path("/dr"), has_database=has_database)
+    assert ("Connection refused" in "".join(lines)) is not has_database
+
+
 def test_a_note_is_shown_with_its_remedy(printed):
     note = Finding("sheet-outdated", Severity.NOTE, "the printed sheet is outdated", "threefold keys sheet")
     assert f"{note.cause} hint: {note.remedy}" in printed(status_of(notes=(note,)))

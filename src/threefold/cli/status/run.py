@@ -20,6 +20,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
+from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free
 from threefold.workflows.status.all_systems import read_systems
 from threefold.workflows.status.collector import open_for_status, read_protection, read_status
@@ -42,12 +43,16 @@ async def _status(given: StatusOptions) -> None:
     settings, output = given.settings, given.output
     notes: list[str] = []
     note = output.note if output.shows_details else notes.append
-    first_part = view.protection_lines if output.verbose else summary.protection_lines
 
     def show(found: ProtectionStatus) -> None:
         if not output.as_json:
             stopped = not any(store.answers for store in found.stores) and up_is_stopped(settings)
-            output.report({}, *first_part(found, settings.folder if stopped else None))
+            folder = settings.folder if stopped else None
+            if output.verbose:
+                output.report({}, *view.protection_lines(found, folder))
+            else:
+                has_database = stopped and Home(settings.folder, settings).owns_primary
+                output.report({}, *summary.protection_lines(found, folder, has_database=has_database))
 
     async with naming_other_systems(settings), open_for_status(settings, given.opener, ask_opener) as parts:
         whole = await read_status(parts, used_s=time.process_time(), note=note, early=show)

@@ -40,10 +40,18 @@ _ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting",
 _ENDS_WITHIN_A_MINUTE: Final = re.compile(r"has waited for (\d+ s|1 min)$")
 
 
-def protection_lines(status: ProtectionStatus, stopped_folder: Path | None = None) -> list[str]:
-    """Say the state, and each cause with its remedy. ``stopped_folder``: the folder whose `threefold up` is stopped."""
+def protection_lines(
+    status: ProtectionStatus, stopped_folder: Path | None = None, *, has_database: bool = False
+) -> list[str]:
+    """Say the state, and each cause with its remedy.
+
+    ``stopped_folder`` is the folder whose `threefold up` is stopped. With ``has_database``, that also runs PostgreSQL.
+    """
     assessment = status.assessment
     events = events_of(assessment.reasons)
+    if stopped_folder is not None and any(each.origin is Origin.STORES for each in events):
+        explained = {Origin.SERVICE, Origin.DATABASE} if has_database else {Origin.SERVICE}
+        events = tuple(each for each in events if each.origin not in explained)
     lines = [] if events else [view.headline(status)]
     for event in events:
         cause, remedy = _cause(event, assessment), _remedy(event)

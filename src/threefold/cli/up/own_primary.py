@@ -101,8 +101,8 @@ class OwnPrimary:
                 schedule.done("snapshot")
 
     async def start_application(self, stack: Stack) -> None:
-        await UpConsole(stack, self.output).start()
         self._people.update(await _start_crm(stack, self.output))
+        await UpConsole(stack, self.output).start()  # its plan needs the CRM's tables
         await stack.start_alerts(self.reports)
         if self.prepare is not None:
             await self.prepare(stack)
