@@ -1,4 +1,4 @@
-"""Says in one sentence what a recovery from the stores would lose if it began now. Pure."""
+"""Says in one sentence what a recovery from the stores would lose if it began now. No I/O."""
 
 from __future__ import annotations
 
