@@ -75,7 +75,8 @@ class Office:
         before = len(self.got["phone"])
         await self.world.clock.advance(seconds)
         new = self.got["phone"][before:]
-        assert not [each.text for each in new if re.search(JARGON, each.text)]
+        worded = [each for each in new if each.facts["fault"] != "writable-servers"]  # that one needs Patroni's terms
+        assert not [each.text for each in worded if re.search(JARGON, each.text)]
         return [f"{each.facts['fault']} {each.facts.get('stage', each.event)}" for each in new]
 
     @property
