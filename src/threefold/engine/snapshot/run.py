@@ -133,6 +133,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
             ended = await backup.receive(intake, pace, progress)
             stopped = await link.now()  # every commit before the stop LSN has this time or an earlier one
             await intake.finish()
+        return_free_pages()  # the servers need memory now: the end of a base backup completes a segment of the log
         backup.check(intake)
         damaged = () if ended.failed is None else await with_relations(ended.failed, dsn)
         role = "standby" if isinstance(link, ViaStandby) else "primary"
