@@ -32,6 +32,7 @@ JARGON = r"DRaaS|epoch|leader|voting|timeline|durability|RPO|guard(?! --now)|slo
 GOING_ON = replace(WAITING, problems=(commit_finding(Effect.UNCONFIRMED, GOES_ON),))
 NOT_SET_UP = replace(WAITING, problems=problems(PrimaryState(False, "", "on"), sync=True))
 NO_DATABASE = replace(WAITING, error="connection refused")
+CHECKED = ("data-lost", "own-disk", "scrub", "snapshot", "slots", "source", "store-key", "store-room")
 SYMPTOM = guard_faults.going_on("the DRaaS server did not confirm commits", "")
 
 
@@ -56,7 +57,7 @@ class Office:
             return self.found
 
         node = Node(self.world, leads=leads)
-        node.run_checks(Check("any", "", found, ("data-lost", "own-disk", "scrub", "snapshot", "slots"), every_s=5))
+        node.run_checks(Check("any", "", found, CHECKED, every_s=5))
         node.monitor.setup = self.setup
         self.connect(node.monitor.notifier, machine)
         return node
@@ -199,6 +200,79 @@ async def test_the_next_leader_ends_what_three_other_processes_began(office) -> 
     assert await office.after(30) == ["protection began"]
     office.node()
     assert await office.after(200) == ["protection over"]
+
+
+async def test_a_disk_that_fills_during_an_outage_is_worse(office) -> None:
+    office.node().cut(*NAMES)
+    await office.after(60)
+    office.found = [Finding("own-disk", Severity.WARNING, "the disk of /dr has only 0 B free", "free room")]
+    assert await office.after(100) == ["protection worse"]
+
+
+async def test_a_warning_about_a_store_hides_no_other_news_of_it(office) -> None:
+    leader = office.node()
+    office.found = [Finding("store-key/S1", Severity.WARNING, "S1 has a new key that is not in use")]
+    await office.after(60)
+    office.found.append(Finding("store-room/S1", Severity.WARNING, "store S1 has little room"))
+    assert await office.after(60) == ["store-key/S1 worse"]
+    leader.cut("S1")
+    assert await office.after(60) == ["store-key/S1 worse"]
+    leader.cut()
+    assert await office.after(180) == ["store-key/S1 continues"]
+    leader.cut("S1")
+    assert await office.after(60) == ["store-key/S1 worse"]
+
+
+@pytest.mark.parametrize("fault", ["source", "data-lost/log"])
+async def test_the_end_of_an_outage_claims_no_protection_that_another_fault_denies(office, fault) -> None:
+    office.node()
+    office.found, office.world.commits = [Finding(fault, Severity.CRITICAL, "changes are missing")], NO_DATABASE
+    await office.after(60)
+    office.world.commits = WAITING
+    assert await office.after(60) == ["protection over"]
+    assert "Still open: changes are missing" in office.text
+    assert not re.search("protected again|reaches the stores", office.text)
+
+
+async def test_an_outage_that_another_machine_has_ended_silences_no_last_alert(office) -> None:
+    ended = faults.of_ended_standby(APPLICATION_NAME, PrimaryState(False, "", "on"), office.setup)
+    here = office.node(leads=False)
+    here.monitor.limits = replace(here.monitor.limits, delay_s=60)  # the other machine is first
+    office.sender("protect")(ended)
+    assert await office.after(10) == ["protection began"]
+    await here.monitor.notifier.store_news()
+    office.node(machine="elsewhere")
+    assert await office.after(100) == ["protection over"]
+    office.sender("protect")(ended)
+    assert await office.after(3) == ["protection began"]
+
+
+async def test_a_delayed_end_does_not_follow_the_next_beginning(office) -> None:
+    office.node()
+    office.world.commits = NO_DATABASE
+    await office.after(60)
+    office.world.commits, office.world.receiver_error = WAITING, "refused"
+    await office.after(120)
+    office.world.commits, office.world.receiver_error = GOING_ON, ""
+    office.sender()(SYMPTOM)
+    assert await office.after(70) == ["protection over", "protection began"]
+
+
+async def test_a_sentinel_does_not_end_a_cause_that_only_the_leader_sees(office) -> None:
+    failing = Finding("files/docs/failing", Severity.CRITICAL, "files docs: cannot read the folder")
+    office.node().monitor.files.findings = lambda *_: [failing]
+    office.node(leads=False)
+    office.world.commits = GOING_ON
+    assert await office.after(220) == ["protection began"]
+
+
+async def test_an_outage_of_the_files_does_not_hide_that_the_protection_is_unknown(office) -> None:
+    leader, sentinel = office.node(), office.node(leads=False)
+    leader.monitor.files.findings = lambda *_: [Finding("files/docs/failing", Severity.CRITICAL, "cannot read")]
+    assert await office.after(50) == ["protection began"]
+    leader.task.cancel()
+    sentinel.cut(*NAMES)
+    assert await office.after(120) == ["protection worse"]
 
 
 async def test_reminders_and_a_receiver_that_was_away(office) -> None:

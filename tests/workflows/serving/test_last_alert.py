@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 import signal
+from types import SimpleNamespace
 
 import pytest
 
 from tests.support.sites.guarded import guarded
-from threefold.kernel.planned import STOP_MARK
+from threefold.kernel.planned import POWER_OFF, STOP_MARK
 from threefold.supervisor import hand_over
+from threefold.workflows.serving.last_alert import LastAlert
+
+
+@pytest.mark.parametrize(("host", "is_silent"), [("/run/postgresql", True), ("db.invalid", False)])
+def test_a_reboot_is_silent_only_if_postgresql_stops_too(tmp_path, monkeypatch, host, is_silent) -> None:
+    monkeypatch.setenv(STOP_MARK, str(tmp_path / "planned"))
+    for suffix in ("", POWER_OFF):
+        (tmp_path / f"planned{suffix}").touch()
+    settings = SimpleNamespace(system=SimpleNamespace(name="crm", dsn=f"host={host}"))
+    assert LastAlert(settings, "threefold", lambda: True)._is_planned() is is_silent
 
 
 @pytest.mark.extra

@@ -38,11 +38,13 @@ class View:
     """What one process knows now, however briefly it has been so.
 
     A process that ``watches`` reports again within seconds. Any other has one fault to announce, and cannot wait.
+    Only one that ``leads`` sees the files and the checks, so no other can say that a cause has ended.
     """
 
     findings: Sequence[Finding]
     watches: bool = True
     of_production: bool = True
+    leads: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,8 +133,8 @@ class _Decision:
         is_blind = all(
             each.cause.kind == "leader" and each.cause.severity is Severity.UNKNOWN for each in self._outages
         )
-        news = frozenset() if is_blind else account.points - said
-        has_lost_cause = self._view.watches and not is_blind and bool(_causes(said) - account.points)
+        news = frozenset() if is_blind and "database" in said else account.points - said
+        has_lost_cause = self._view.leads and not is_blind and bool(_causes(said) - account.points)
         if has_lost_cause:
             if self._waits.has_lasted("outlasts", _OUTLASTS_S):
                 yield self._outage_step("continues", account, self._members())
@@ -153,7 +155,8 @@ class _Decision:
             return
         endings = [each.finding for each in self._entries.values() if not each.began and each.at >= told.since]
         ended = {fault: text for fault, text in members.items() if fault not in self._lasting}
-        yield self._outage_step("over", event_words.of_outage_end(endings, remaining), ended)
+        still_open = [each for each in self._lasting.values() if each in remaining or event_words.is_grave(each)]
+        yield self._outage_step("over", event_words.of_outage_end(endings, still_open), ended)
 
     def _members(self) -> dict[str, str]:
         """Return the text of each lasting fault that belongs to the outage now."""
@@ -186,7 +189,11 @@ class _Decision:
         elif not account.points.issubset(told.telling.points):
             account = replace(account, points=account.points.union(told.telling.points))
             yield self._step(subject, event.cause, "worse", account, members)
+        elif self._view.leads and account.points != set(told.telling.points):
+            if self._waits.has_lasted(f"outlasts {subject}", _OUTLASTS_S):
+                yield self._step(subject, event.cause, "continues", account, members)
         elif self._needs_reminder(told):
+            account = replace(account, points=frozenset(told.telling.points))
             yield self._step(subject, event.cause, "reminder", account, members)
 
     def _of_ended_faults(self) -> Iterator[Step]:

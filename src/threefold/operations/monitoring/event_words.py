@@ -19,6 +19,8 @@ _AT_RISK: Final = "If the server is lost before this is over, what was saved in 
 _ROOM: Final = re.compile(r"The primary has room for .*")
 _BY_ITSELF: Final = "The protection then returns by itself."
 _LESS_SURE: Final = "This does not stop the work, but it is not proven that a recovery would succeed."
+# The points of each fault of one store. A store that is unavailable cannot get worse.
+_STORE_POINTS: Final = {"store": ("unavailable", "room", "key"), "store-room": ("room",), "store-key": ("key",)}
 _MEANINGS: Final = {
     "store": "The other two stores are enough to protect the work. If a second one fails, the protection stops.",
     "snapshot": "A recovery needs a snapshot, and takes longer the older that is.",
@@ -53,7 +55,8 @@ def of_fault(event: Event) -> Account:
     """Word an event that does not interrupt the protection."""
     cause = event.cause
     points = {"critical"} if cause.severity is Severity.CRITICAL else set()
-    points |= {each.id for each in event.findings if each.kind == "store"}
+    if not _is_on_own_disk(event):
+        points |= {point for each in event.findings for point in _STORE_POINTS.get(each.kind, ())}
     consequences = dict.fromkeys(sentence(plain(each.consequence)) for each in event.findings if each.consequence)
     meaning = " ".join(filter(None, [_MEANINGS.get(cause.kind, ""), *consequences]))
     happened = "; ".join(plain(each.cause).removesuffix(ON_OWN_DISK) for each in event.findings)
@@ -71,6 +74,8 @@ def of_outage(events: Sequence[Event], setup: Setup) -> Account:
     meaning, points = _meaning(findings, causes, setup)
     steps = [each.remedy for each in disks]
     steps += [_remedy(each, setup) for each in causes if not (disks and _is_on_own_disk(each))]
+    if disks:
+        points.add("full-disk")
     if "stopped" in points:
         steps += setup.way_out.splitlines()
     points |= {CAUSE + (each.origin or each.cause.id) for each in known if not _may_await_stores(each, known)}
@@ -81,11 +86,22 @@ def of_outage(events: Sequence[Event], setup: Setup) -> Account:
 def of_outage_end(endings: Sequence[Finding], remaining: Sequence[Finding]) -> Account:
     """Word the end of an outage. An ending that has a remedy, as after a fail-over, needs the reader's attention."""
     caveats = [each for each in endings if each.remedy and each.kind == "guard"]
-    meaning = ["Users can save, and their new work reaches the stores."]
+    if any(map(is_grave, remaining)):
+        happened, meaning = "the outage is over, but another fault is not", ["Users can save."]
+    else:
+        happened = "the outage is over, and new changes are protected again"
+        meaning = ["Users can save, and their new work reaches the stores."]
     meaning += [sentence(each.text) for each in caveats]
     meaning += [sentence(f"still open: {plain(each.cause)}") for each in remaining]
     hint = "\n".join(dict.fromkeys(plain(each.remedy) for each in (*caveats, *remaining) if each.remedy))
-    return Account("the outage is over, and new changes are protected again", " ".join(meaning), hint)
+    return Account(happened, " ".join(meaning), hint)
+
+
+def is_grave(fault: Finding) -> bool:
+    """Decide whether a fault outside an outage forbids saying that the work is protected."""
+    if fault.kind == "not-production":  # it is about another database
+        return False
+    return fault.severity is Severity.CRITICAL or fault.kind == "source" or fault.text == "no snapshot is recorded"
 
 
 def sentence(text: str) -> str:

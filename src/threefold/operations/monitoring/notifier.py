@@ -225,7 +225,10 @@ class Notifier:
         entries, complete = await read_entries(self.access)
         if not complete:
             self._read_due = min(self._read_due, self._clock.monotonic() + _MAX_RETRY_PAUSE_S)
+        before = list(self.log.entries)
         self._merge(entries)
+        if self.log.entries != before:
+            self._save_local()  # a last alert reads only that file, and must know that an outage is over
 
     def _merge(self, entries: Iterable[FaultEntry]) -> None:
         """Take in the entries of other processes."""
@@ -239,8 +242,10 @@ class Notifier:
         self._unsaved = self.access is None or not await write_entries(self.access, self.log.entries)
 
     async def _deliver(self, *, only_own: bool = False) -> None:
+        """Deliver what is pending. ``only_own`` includes others' entries about the same faults, to keep the order."""
         async with self._delivering:
-            entries = [each for each in self.log.entries if each.sender == self._sender or not only_own]
+            own = {each.fault for each in self.log.entries if each.sender == self._sender and each.pending}
+            entries = [each for each in self.log.entries if each.fault in own or not only_own]
             await asyncio.gather(
                 *(self._deliver_pending(name, channel, entries) for name, channel in self.channels.items())
             )

@@ -154,7 +154,8 @@ class SystemMonitor:
         lasting = self._debouncer.lasting(findings, self._clock.monotonic(), self.limits.delay_s)
         ids = {each.id for each in findings if each.is_fault}
         reasons = [each for each in state.reasons if each.id not in ids and interrupts(each)]
-        self.notifier.observe(lasting, View([*reasons, *findings], of_production=self.feed.not_production is None))
+        view = View([*reasons, *findings], of_production=self.feed.not_production is None, leads=self._leads())
+        self.notifier.observe(lasting, view)
 
     def samples(self) -> Iterator[Sample]:
         yield from system_metrics.of_condition(self._evaluate())

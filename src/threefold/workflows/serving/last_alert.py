@@ -75,8 +75,8 @@ class LastAlert:
 
     def _is_planned(self) -> bool:
         """Decide whether a successor is on its way, however long it needs. If it then fails, it reports that itself."""
-        if is_powering_off(self._clock) and is_on_this_machine(self._dsn or self._settings.system.dsn):
-            return True  # PostgreSQL stops too, so no commit waits
+        if is_powering_off(self._clock):  # commits on another machine wait, and this one may not come back
+            return is_on_this_machine(self._dsn or self._settings.system.dsn)
         name = "protect" if self._standby == APPLICATION_NAME else self._standby.removeprefix(f"{APPLICATION_NAME}_")
         is_handed_over = STOP_MARK not in os.environ and name in handed_over(self._settings.folder)
         return is_handed_over or is_stop_planned(self._settings.system.name, self._clock)

@@ -249,6 +249,8 @@ class _Watcher:
             catalogue = await Vault(self._setup.stores, self._setup.keyring, self._clock).catalogue()
             if any(each.stop <= found.commit for each in usable_snapshots(catalogue.summaries, extent)):
                 self._undoable_in = place
+            elif catalogue.unanswered:  # unknown: the undo's preview will tell
+                return True
         return self._undoable_in == place
 
     def _enter(self, extent: LogExtent) -> None:
