@@ -19,7 +19,7 @@ from threefold.kernel.version import version
 from threefold.operations.upgrade import rules
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.operations.upgrade.situation import RunningCluster, Situation, StoredCluster
-from threefold.operations.upgrade.steps import postgresql_steps, threefold_steps
+from threefold.operations.upgrade.steps import dump_steps, postgresql_steps, threefold_steps
 from threefold.postgres.binaries import find_binaries
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice
 
@@ -168,3 +168,18 @@ def test_the_hint_for_an_unsupported_version(major: int, needs_newer_threefold: 
     with pytest.raises(BadInput) as raised:
         upgrade._supported(major)
     assert ("upgrade Threefold" in raised.value.hint) is needs_newer_threefold
+
+
+@pytest.mark.parametrize(
+    ("config", "rules_in", "name", "steps_before"),
+    [
+        ("/etc/postgresql/15/main", "/etc/postgresql/15/main", "main", 0),
+        ("/etc/postgresql/15/shop", "/srv/15/data", "shop", 1),
+        ("/srv/15/data", "/srv/15/data", "CLUSTER", 0),
+    ],
+)
+def test_pg_upgradecluster_gets_the_primarys_cluster(config: str, rules_in: str, name: str, steps_before: int) -> None:
+    files = {"config_file": f"{config}/postgresql.conf", "ident_file": f"{rules_in}/pg_ident.conf"}
+    files["data_directory"] = "/srv/15/data"
+    steps = dump_steps(replace(IDLE, primary=replace(OLD, settings=files)), 18)
+    assert steps[steps_before].command.endswith(f"pg_upgradecluster -v 18 15 {name}")

@@ -41,6 +41,8 @@ SELECT (SELECT system_identifier FROM pg_control_system()) AS system,
        ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY 1) AS databases,
        (SELECT datfrozenxid::text::bigint FROM pg_database WHERE datname = 'template0') AS first_xid,
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s AND active) AS streams,
+       (SELECT json_object_agg(name, setting) FROM pg_settings
+         WHERE name IN ('config_file', 'ident_file', 'data_directory')) AS files,
        (SELECT json_object_agg(name, current_setting(name)) FROM unnest(%s::text[]) name) AS settings
 """
 
@@ -55,6 +57,7 @@ async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) 
     with closing(PrimaryLink(primary, clock, _APPLICATION)) as link:
         state = (await link.ask(_TIMEOUT_S)).state
     major, minor = divmod(row["version"], 10000)
+    settings = row["settings"] | (row["files"] or {})  # a role without pg_monitor sees no paths
     return RunningCluster(
         system_identifier=row["system"] % 2**64,
         major=major,
@@ -64,7 +67,7 @@ async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) 
         databases=tuple(row["databases"]),
         in_recovery=state.in_recovery,
         streams=row["streams"],
-        settings=row["settings"] | {"synchronous_commit": state.synchronous_commit or "on"},  # not our role's value
+        settings=settings | {"synchronous_commit": state.synchronous_commit or "on"},  # not our role's value
         problems=problems(state, sync=sync),
         first_xid=row["first_xid"] or 0,
         manager=state.manager,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 from typing import Final
 
 from threefold.kernel.features import Feature
@@ -38,6 +39,10 @@ _ACCEPT: Final = UpgradeStep("Accept the new cluster, and wait for its first sna
 _ACCEPT_DUMP: Final = UpgradeStep(
     "Check that the restore is complete, because Threefold cannot. Then accept the new cluster.",
     "threefold upgrade accept --force",
+)
+_COPY_SETTINGS: Final = UpgradeStep(
+    "If a recovery has created this cluster, copy its settings to /etc, or the new cluster would depend on the old "
+    'data folder. See "Debian\'s cluster" in docs/reference/recovery.md.'
 )
 _FINISH: Final = UpgradeStep("Verify the protection and resume automatic fail-over.", "threefold upgrade finish")
 _START: Final = UpgradeStep("Start the applications.")
@@ -109,11 +114,17 @@ def dump_steps(seen: Situation, to_major: int) -> list[UpgradeStep]:
         return []
     if seen.stage is Stage.NOT_ACCEPTED:
         return [_ACCEPT_DUMP]
+    settings = seen.primary.settings if seen.primary else {}
+    config, rules = (PurePosixPath(settings.get(each, "")).parent for each in ("config_file", "ident_file"))
+    is_debians = config.parent.name.isdecimal() and str(config) != settings.get("data_directory")
+    name = shlex.quote(config.name) if is_debians else "CLUSTER"
     restore = UpgradeStep(
         "Set this variable for pg_upgradecluster, psql or pg_restore, and never for an application. Without it, their "
         "commits wait for Threefold, which does not confirm them. pg_upgradecluster creates the new cluster itself.",
-        f"{WITHOUT_WAIT} pg_upgradecluster -v {major} {seen.stored.major or 'OLD'} main",
+        f"{WITHOUT_WAIT} pg_upgradecluster -v {major} {seen.stored.major or 'OLD'} {name}",
     )
+    if is_debians and rules != config:
+        return [_COPY_SETTINGS, restore, _ACCEPT_DUMP]
     return [restore, _ACCEPT_DUMP]
 
 
