@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from threefold.cli.service import package, package_removal
 from threefold.service import package_use
 from threefold.service.units import HEADER
 
@@ -36,3 +37,14 @@ def test_the_units_of_another_installation_are_left_alone(home: Path) -> None:
     found = [unit.name for unit in package_use.package_units(home)]
     assert found == ["threefold-prune@ours.service", "threefold-prune@ours.timer"]
     assert package_use.other_units(home) == []
+
+
+def test_the_package_stays_if_the_guard_brings_the_wait_back_before_it_stops(home: Path, monkeypatch, capsys) -> None:
+    (config := home / "threefold.toml").touch()
+    unit = home / "threefold-guard@shop.service"
+    unit.write_text(f"{HEADER}\nExecStart=:{home}/current/bin/python -m threefold guard --config {config}")
+    monkeypatch.setattr(package, "remove_units", lambda _: unit.unlink())
+    monkeypatch.setattr(package_removal, "_ask_as", lambda *_: "free" if unit.exists() else "waits")
+    with pytest.raises(SystemExit):
+        package.remove(home)
+    assert f"sudo threefold down {home} --release" in capsys.readouterr().err

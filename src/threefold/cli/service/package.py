@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
@@ -74,21 +74,29 @@ def _report_other_installations(home: Path) -> None:
 
 def remove(home: Path) -> None:
     """Remove the package's units, or exit if something still needs the package."""
-    from threefold.cli.service.package_removal import obstacles  # noqa: PLC0415 - an installation does not need it
+    from threefold.cli.service import package_removal  # noqa: PLC0415 - an installation does not need it
 
-    if os.environ.get("THREEFOLD_REMOVE") != "anyway" and (found := obstacles(home)):
-        for obstacle in found:
-            _say(f"error: {obstacle.message}", f"hint: {obstacle.hint}")
-        command = "apt remove threefold" if home == DEBIAN_HOME else f"{home}/current/uninstall"
-        _say("Threefold was not removed. If the database is gone, or another machine runs")
-        _say("its protection, skip this check:", f"  sudo THREEFOLD_REMOVE=anyway {command}")
-        sys.exit(Refused.exit_code)
+    is_checked = os.environ.get("THREEFOLD_REMOVE") != "anyway"
+    if is_checked and (found := package_removal.obstacles(home)):
+        _refuse(home, found)
     units = package_units(home)
     remove_units([unit.name for unit in units])
     _say(*(f"removed {unit.name}" for unit in units))
+    had_guard = any(unit.role is Role.GUARD for unit in units)
+    if is_checked and had_guard and (found := package_removal.resumed_waits(units)):
+        _refuse(home, found)
     if any(unit.role is Role.PROTECT for unit in units):
         _say("warning: Threefold's replication slot can fill the primary's disk")
         _say("hint: unless another machine uses it, drop it with pg_drop_replication_slot()")
+
+
+def _refuse(home: Path, obstacles: list[Refused]) -> NoReturn:
+    for obstacle in obstacles:
+        _say(f"error: {obstacle.message}", f"hint: {obstacle.hint}")
+    command = "apt remove threefold" if home == DEBIAN_HOME else f"{home}/current/uninstall"
+    _say("Threefold was not removed. If the database is gone, or another machine runs")
+    _say("its protection, skip this check:", f"  sudo THREEFOLD_REMOVE=anyway {command}")
+    sys.exit(Refused.exit_code)
 
 
 def _say(*lines: str) -> None:

@@ -37,7 +37,8 @@ from threefold.setup.primary_steps import released_names
 _AWAITED_ROLES: Final = frozenset({Role.PROTECT, Role.FILES, Role.GUARD, Role.STORES})
 _STORES_TIMEOUT_S: Final = 5.0
 _CHILD_TIMEOUT_S: Final = 90.0
-_RELEASE_BY_SQL: Final = "ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();"
+# A RESET would leave a value of postgresql.conf in force.
+_RELEASE_BY_SQL: Final = "ALTER SYSTEM SET synchronous_standby_names = ''; SELECT pg_reload_conf();"
 
 
 class Answer(StrEnum):
@@ -50,9 +51,15 @@ class Answer(StrEnum):
 def obstacles(home: Path) -> list[Refused]:
     """List the reasons against removing the package, each with the command that ends it."""
     units = package_units(home)
-    waits = (wait_obstacle(config, user) for config, user in _systems(units).items())
+    waits = (_wait_obstacle(config, _ask_as(user, config)) for config, user in _systems(units).items())
     found = [*filter(None, waits), *_unit_obstacles(home, units)]
     return found or _process_obstacles(home, units)  # the hints of the others also end processes
+
+
+def resumed_waits(units: Sequence[InstalledUnit]) -> list[Refused]:
+    """Ask the primaries again after ``units`` have stopped. Until then, a guard could bring back a suspended wait."""
+    waiting = (config for config, user in _systems(units).items() if _ask_as(user, config) == Answer.WAITS)
+    return [found for config in waiting if (found := _wait_obstacle(config, Answer.WAITS))]
 
 
 def _systems(units: Sequence[InstalledUnit]) -> dict[Path, str]:
@@ -68,9 +75,8 @@ def _systems(units: Sequence[InstalledUnit]) -> dict[Path, str]:
     return found
 
 
-def wait_obstacle(config: Path, user: str) -> Refused | None:
-    """Ask the primary of these settings, and return None if its commits do not wait for Threefold."""
-    answer = _ask_as(user, config)
+def _wait_obstacle(config: Path, answer: str) -> Refused | None:
+    """Explain the answer of these settings' primary. Returns None if its commits do not wait for Threefold."""
     if answer == Answer.FREE:
         return None
     if config.name == NAME and config.exists():
