@@ -6,6 +6,7 @@ import os
 import pwd
 import shlex
 import shutil
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -56,6 +57,17 @@ def program_for_sudo() -> str:
     if is_on_system_path() or (found and Path(found).resolve() == script.resolve()):
         return "threefold"
     return shlex.join([str(script)] if os.access(script, os.X_OK) else [str(python), "-P", "-m", "threefold"])
+
+
+def as_owner(folder: Path) -> str:
+    """Return the prefix with which the calling shell runs a program as the owner of ``folder``."""
+    owner, shell = _owner(folder), calling_shell()
+    if owner is None or (owner == os.geteuid() and not shell.sudo):
+        return ""
+    if os.geteuid() == 0 and shell.is_root:  # the machine may have no sudo
+        with suppress(KeyError):
+            return f"runuser -u {shlex.quote(folder.owner())} -- "
+    return _sudo_as(owner)
 
 
 def _owner(path: Path) -> int | None:

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from tests.support.sites.protect_process import site
+from threefold.kernel.user_shell import as_owner
 from threefold.postgres.server.process import Server
 from threefold.service.systemctl import systemd_runs
 
@@ -43,7 +44,7 @@ async def test_the_output_names_the_start_at_boot_and_a_server_that_admits_no_cl
 
         unstarted = here.run("recover", "--into", here.home / "other", "--from", "S3", "--isolated")
         assert await unstarted.ended() == 0, unstarted.output
-        assert "To start it, as the owner of the folder:  " in unstarted.output
+        assert f"To start it:  {as_owner(here.home / 'other')}/" in unstarted.output
         assert unstarted.output.count("only S3 was read") == 1
 
         shown = await here.done("service", "install-database", server.data_dir, "--dry-run")

@@ -21,6 +21,7 @@ from threefold.engine.recover.request import RecoveryResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.progress import Progress
+from threefold.kernel.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.service.database_owner import run_by
@@ -193,7 +194,7 @@ def start_of_copy(given: RecoverOptions, done: RecoveryResult) -> list[str]:
     """Say how an isolated copy is started on this machine, unless the recovery has started it."""
     if done.promoted or not done.connections.isolated or given.for_other_machine or why_no_primary_here():
         return []
-    return [escape(f"To start it, as the owner of the folder:  {_start_command(given, done.into, None)}")]
+    return [escape(f"To start it:  {as_owner(done.into)}{_start_command(given, done.into, None)}")]
 
 
 def _start_command(given: RecoverOptions, folder: Path, existing: Starter | None) -> str:

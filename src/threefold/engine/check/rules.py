@@ -291,8 +291,9 @@ def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
 
 
 _CHECKSUMS = {
-    None: '-- shell, with the server stopped: pg_checksums --enable -D "$PGDATA"',
-    Tool.PATRONI: '-- shell, on each node in turn, while it is a stopped replica: pg_checksums --enable -D "$PGDATA"',
+    None: '-- shell, as postgres, with the server stopped: pg_checksums --enable -D "$PGDATA"',
+    Tool.PATRONI: "-- shell, as postgres, on each node in turn, while it is a stopped replica: "
+    'pg_checksums --enable -D "$PGDATA"',
     Tool.CLOUDNATIVEPG: "-- only a new Cluster can have them: spec.bootstrap.initdb.dataChecksums",
 }
 

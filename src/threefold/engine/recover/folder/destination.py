@@ -17,9 +17,10 @@ import errno
 import json
 import locale
 import os
+import shlex
 import shutil
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -27,9 +28,10 @@ from typing import Any, Final
 from threefold.engine.files.volumes import ends_with_container
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS, PROMOTED, REPLAYING
 from threefold.kernel.atomic_file import owner_of, replace_file
-from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.folders import sync_folder
-from threefold.postgres.binaries import Account
+from threefold.kernel.user_shell import as_owner
+from threefold.postgres.binaries import Account, find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import chown_tree
 from threefold.storage.vault.manifest import Manifest, Tablespace
@@ -249,7 +251,7 @@ class Destination:
                     self._refuse_running_result()
                 hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
                 if root == self.into and self._record().get("finished") and (root / "backup_label").exists():
-                    hint = f"start this finished recovery with pg_ctl start -D {root}, or {hint}"
+                    hint = f"start this finished recovery with `{_start_command(root)}`, or {hint}"
                 elif root == self.into and self.reusable and (root / "PG_VERSION").exists():
                     hint += ", or replace this database with recover --reuse"
                 oid = next((oid for oid, folder in self.tablespaces.items() if folder == root), None)
@@ -441,3 +443,11 @@ def disk_errors(folder: Path) -> Iterator[None]:
         raise BadInput(
             f"cannot write {error.filename or folder}: {error.strerror}", hint="check the folder and its permissions"
         ) from None
+
+
+def _start_command(folder: Path) -> str:
+    """Spell the command that starts the folder's server. Debian and Red Hat do not have pg_ctl on the path."""
+    program = "pg_ctl"
+    with suppress(ThreefoldError):
+        program = str(find_binaries(major_of(folder)).program(program))
+    return as_owner(folder) + shlex.join([program, "start", "-D", str(folder)])
