@@ -19,6 +19,7 @@ from threefold.service.database_service import starter_of
 from threefold.service.database_starters import Starter, find_starters, parse_starter, rivals
 from threefold.service.database_unit import DatabaseUnit, SocketFolder
 from threefold.service.units import variables_of
+from threefold.workflows.checks.access_rules import findings_by_config
 
 
 def _data_folder(folder: Path) -> Path:
@@ -68,6 +69,20 @@ def test_a_second_recovery_changes_the_port_and_keeps_added_lines(main: Path) ->
     (main / "postgresql.auto.conf").write_text("port = 5441")
     update_addresses(cluster, ExitStack())
     assert conf.read_text().endswith("pg_ident.conf'\nwork_mem = 9MB\nport = '5441'\n")
+
+
+@pytest.mark.skipif(not shutil.which("pg_conftool"), reason="needs Debian's postgresql-common")
+def test_an_edit_that_replaces_the_link_to_the_rules_is_reported(main: Path) -> None:
+    (cluster,) = debian_clusters()
+    conf = str(cluster.config / "postgresql.conf")
+    (main / "postgresql.conf").touch()
+    (main / "pg_hba.conf").write_text("local all all trust\n")
+    use_recovered_config(cluster, account(), {}, ExitStack())
+    assert findings_by_config() == {conf: []}
+    subprocess.run(["sed", "-i", "s/trust/peer/", cluster.config / "pg_hba.conf"], check=True)
+    (found,) = findings_by_config()[conf]
+    subprocess.run(found.remedy.split("`")[1].split(), check=True)
+    assert findings_by_config() == {conf: []}
 
 
 def test_a_server_that_debians_tools_would_change_becomes_no_cluster(main: Path) -> None:

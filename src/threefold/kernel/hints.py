@@ -42,7 +42,7 @@ _NAMES: Final = (
 _NEEDS_ROOT: Final = (
     r"systemctl (?:start|stop|restart|reload|enable|disable|edit|unmask|daemon-reload)\b(?! failed)|journalctl -"
     r"|(?:apt|apt-get|dnf|zypper) (?:install|update|remove)\b|chown |pg_(?:ctl|drop|create|upgrade)cluster [\d-]"
-    r"|locale-gen\b|sysctl -w|loginctl |/usr/share/postgresql-common/pgdg/"
+    r"|locale-gen\b|sysctl -w|loginctl |pg_conftool \d|/usr/share/postgresql-common/pgdg/"
 )
 _USES_FILES: Final = r"chmod [0-7ugoa]|mv [-/']|rm [-/']|mkdir [-/']|ls -l|kill -|head -1 "
 

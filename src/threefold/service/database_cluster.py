@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file
-from threefold.engine.recover.machine.clusters import Cluster, clusters_folder
+from threefold.engine.recover.machine.clusters import RULE_FILES, Cluster, clusters_folder
 from threefold.kernel.sql_text import setting_list
 from threefold.postgres.binaries import Account
 from threefold.postgres.server.process import Server
@@ -34,7 +34,6 @@ _ADVICE: Final = """\
 """
 _CONF: Final = "postgresql.conf"
 _AUTO_CONF: Final = "postgresql.auto.conf"
-_RULE_FILES: Final = {"hba_file": "pg_hba.conf", "ident_file": "pg_ident.conf"}
 _SOCKETS: Final = "unix_socket_directories"
 _CONFTOOL: Final = Path("/usr/bin/pg_conftool")
 
@@ -81,7 +80,7 @@ def config_text(cluster: Cluster) -> str:
     paths = {"include": folder / _CONF, "data_directory": folder}
     # Without this file, pg_lsclusters takes any server on the port for this cluster.
     paths["external_pid_file"] = Path(f"/var/run/postgresql/{cluster.version}-{cluster.config.name}.pid")
-    paths |= {setting: folder / name for setting, name in _RULE_FILES.items()}
+    paths |= {setting: folder / name for setting, name in RULE_FILES.items()}
     settings = {name: str(path) for name, path in paths.items()} | _addresses(effective(folder))
     return _HEADER + _ADVICE + conf_lines(settings)
 
@@ -94,7 +93,7 @@ def use_recovered_config(cluster: Cluster, owner: Account, variables: Mapping[st
             undo.callback(folder.rmdir)
             folder.chmod(0o755)
             os.lchown(folder, owner.uid, owner.gid)
-    for name in _RULE_FILES.values():  # where Debian's administrators look for them
+    for name in RULE_FILES.values():  # where Debian's administrators look for them
         link = cluster.config / name
         _set_aside(link, undo)
         link.symlink_to(cluster.data_dir / name)

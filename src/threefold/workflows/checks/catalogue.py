@@ -170,6 +170,13 @@ def _of_machine(context: Context) -> list[Check]:
             every_s=_at_most(_MINUTE_S, context),
         ),
         check(
+            "access-rules",
+            "PostgreSQL reads the access rules in /etc",
+            _imported_late(context, "access_rules", "check_rules"),
+            ("rules-unread",),
+            every_s=_at_most(_MINUTE_S, context),
+        ),
+        check(
             "store-keys",
             "the present access keys are in use",
             partial(processes.check_store_keys, context),

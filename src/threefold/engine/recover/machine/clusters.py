@@ -19,6 +19,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.user_shell import calling_shell
 from threefold.postgres.server.postmaster import postmaster_of
 
+RULE_FILES: Final = {"hba_file": "pg_hba.conf", "ident_file": "pg_ident.conf"}
 _DATABASES_OF_INITDB: Final = {"1", "4", "5", "pgsql_tmp"}  # template1, template0 and postgres, since version 15
 _FIRST_USER_OID: Final = 16384  # FirstNormalObjectId, access/transam.h
 _ENABLED: Final = Path("/etc/systemd/system/multi-user.target.wants")
@@ -105,6 +106,10 @@ class Cluster:
         if self.is_enabled:
             steps.append(f"{_sudo()}systemctl disable {shlex.quote(self.unit)}")
         return "; ".join(steps)
+
+    def own_setting(self, name: str) -> str | None:
+        """Return a value of the cluster's postgresql.conf itself, without the files that it includes."""
+        return dict(_own_lines(self.config / "postgresql.conf")).get(name)
 
     def has_folder(self, folder: Path) -> bool:
         """Tell whether ``folder`` is the cluster's data folder, also if it is reached through a link."""
