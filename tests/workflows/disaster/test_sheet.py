@@ -25,6 +25,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 from threefold.workflows.checks.printed_sheet import check_sheet
 from threefold.workflows.disaster.recovery_sheet import facts_of_primary, refresh_sheet, write_sheet
+from threefold.workflows.sheet import authorities
 from threefold.workflows.sheet.printed import changes, essentials_of
 from threefold.workflows.sheet.server import ServerFacts
 
@@ -111,6 +112,26 @@ def test_a_private_authority_can_be_typed_from_the_sheet(tmp_path: Path, monkeyp
     (tmp_path / "ca.pem").write_bytes(certificate * 100)
     assert "BEGIN CERTIFICATE" not in _page(settings)
     assert changes(before, essentials_of(settings, SERVER)) == ["the certificate authority of S1"]
+
+
+@pytest.mark.parametrize("place", ["SSL_CERT_FILE", "SSL_CERT_DIR", "system"])
+def test_an_authority_that_only_this_machine_trusts_is_printed(tmp_path: Path, monkeypatch, place: str) -> None:
+    (folder := tmp_path / "trusted").mkdir()
+    certificate = _authority(folder)
+    public = b"".join(self_signed(NOW, NOW + timedelta(days=1))[0] for _ in range(5))
+    (tmp_path / "bundle").write_bytes(public)
+    (tmp_path / "extended").write_bytes(public + certificate)
+    monkeypatch.setattr(authorities, "_BUNDLES", [str(tmp_path / "bundle")])
+    monkeypatch.setattr(authorities, "_ADDED", [str(folder)] if place == "system" else [])
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / ("extended" if place == "SSL_CERT_FILE" else "bundle")))
+    monkeypatch.setenv("SSL_CERT_DIR", str(folder) if place == "SSL_CERT_DIR" else "")
+    assert "CERTIFICATE" not in _page(_settings(tmp_path))
+    for host, file in (("nas.lan", "S1.pem"), ("nas.invalid", "own.pem")):
+        page = _page(_settings(tmp_path, {"endpoint": f"https://{host}"}))
+        (command,) = (each for each in commands_of_sheet(page) if each.startswith("tee "))
+        subprocess.check_output(["sh", "-c", command], cwd=tmp_path)
+        assert (tmp_path / file).read_bytes() == certificate
+        assert f"ca_file={file}" in page
 
 
 def test_the_account_at_azure_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

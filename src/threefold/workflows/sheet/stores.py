@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import textwrap
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -14,16 +13,12 @@ from threefold.assembly.settings.places import has_private_address
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.engine.recover.machine.needs import Need
-from threefold.kernel import text_file
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.words import together
+from threefold.workflows.sheet.authorities import BEGIN, MAX_PRINTED, own_authorities, read_certificates
 from threefold.workflows.sheet.page import SheetStore
 
-_BEGIN: Final = "-----BEGIN CERTIFICATE-----"
-_END: Final = "-----END CERTIFICATE-----"
-_CERTIFICATE: Final = re.compile(rf"{_BEGIN}([A-Za-z0-9+/=\s]+){_END}")
-_PEM_COLUMNS: Final = 64
-_MAX_PRINTED: Final = 4  # certificates of one file; a system's bundle would fill fifty pages
+_OWN_FILE: Final = "own.pem"
 _CHECKSUM_DIGITS: Final = 16
 _AZURE_ACCOUNT: Final = re.compile(r"[a-z0-9]{3,24}")
 
@@ -44,7 +39,13 @@ def disk_of(settings: Settings, store: Store) -> Path | None:
 
 def certificate_file(store: Store) -> str:
     """Name the file with the store's certificate authority on the new machine; "" if it needs none."""
-    return f"{store.name}.pem" if store.ca_file else ""
+    needs_file = store.ca_file or (_relies_on_machine(store) and has_private_address(store) and own_authorities())
+    return f"{store.name}.pem" if needs_file else ""
+
+
+def _relies_on_machine(store: Store) -> bool:
+    """Decide whether only the machine's authorities vouch for a store's endpoint."""
+    return (store.endpoint or "").startswith("https:") and not store.ca_file
 
 
 def argument_of(settings: Settings, store: Store, ca_file: str = "") -> str:
@@ -54,12 +55,7 @@ def argument_of(settings: Settings, store: Store, ca_file: str = "") -> str:
 
 def certificates_of(settings: Settings, store: Store) -> str:
     """Read the certificates of the store's ca_file, without any private key that it also has. Raises BadInput."""
-    if store.ca_file is None:
-        return ""
-    lines = []
-    for body in _CERTIFICATE.findall(text_file.plain_blanks(text_file.read_text(settings.path(store.ca_file)))):
-        lines += [_BEGIN, *textwrap.wrap("".join(body.split()), _PEM_COLUMNS), _END]
-    return "".join(f"{line}\n" for line in lines)
+    return "".join(read_certificates(settings.path(store.ca_file))) if store.ca_file else ""
 
 
 def checksum(text: str) -> str:
@@ -70,17 +66,33 @@ def checksum(text: str) -> str:
 def certificate_needs(settings: Settings) -> list[Need]:
     """List the commands that write the stores' certificate authorities. Stores with the same one share a command."""
     users: dict[str, list[Store]] = {}
+    uncertain = []  # a public name does not show who has signed its certificate
     for store in stores_on_sheet(settings):
-        if store.ca_file:
-            users.setdefault(certificates_of(settings, store), []).append(store)
-    return [_certificate_need(text, stores) for text, stores in users.items()]
+        if certificate_file(store):
+            text = certificates_of(settings, store) if store.ca_file else own_authorities()
+            users.setdefault(text, []).append(store)
+        elif _relies_on_machine(store):
+            uncertain.append(store.name)
+    needs = [_certificate_need(text, stores) for text, stores in users.items()]
+    if uncertain and (own := own_authorities()):
+        what = (
+            f"Only if step 3 rejects the certificate of {' or '.join(uncertain)}: the old machine's own certificate "
+            f"authority, as {_OWN_FILE}, with `&ca_file={_OWN_FILE}` at the end of that store's address"
+        )
+        needs.append(_typed(what, own, [_OWN_FILE]))
+    return needs
 
 
 def _certificate_need(text: str, stores: list[Store]) -> Need:
     files = [certificate_file(each) for each in stores]
     what = f"The certificate authority of {together([each.name for each in stores])}, as {together(files)}"
-    if not 0 < text.count(_BEGIN) <= _MAX_PRINTED:
+    if not 0 < text.count(BEGIN) <= MAX_PRINTED:
         return Need(f"{what}. This sheet cannot show it: keep a copy of `{stores[0].ca_file}` with the store's key")
+    return _typed(what, text, files)
+
+
+def _typed(what: str, text: str, files: list[str]) -> Need:
+    """Return the command that writes certificates from paper into these files, with a check for typing errors."""
     how = f"Use a copy if you have one. Otherwise scan or type this; its output must begin with `{checksum(text)}`"
     return Need(f"{what}. {how}", f"tee {' '.join(files)} <<'EOF' | sha256sum\n{text}EOF")
 
@@ -92,7 +104,7 @@ def described(settings: Settings, store: Store) -> SheetStore:
     notes = [login_of(settings, store)]
     if store.is_sftp:
         return SheetStore(store.name, store.url, f"{notes[0]}; host key {store.host_key}", has_key=True)
-    if (store.endpoint or "").startswith("https:") and has_private_address(store) and not store.ca_file:
+    if _relies_on_machine(store) and has_private_address(store) and not certificate_file(store):
         notes.append("its certificate authority, if that is your own")
     address = " at ".join(filter(None, (store.url, store.endpoint or store.region)))
     return SheetStore(store.name, address, "; ".join(notes), has_key=True)
