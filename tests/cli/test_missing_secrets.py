@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
+import socket
+import subprocess
+import sys
+from base64 import b64encode
 from pathlib import Path
 
 from tests.support.monitoring.receivers import PASSWORD, mail_server, webhook
@@ -97,3 +102,16 @@ def test_a_new_receiver_replaces_the_stored_one_and_keeps_the_other_lines(tmp_pa
     set_receivers(config, Unattended(webhook="env:NEW"))
     tables = with_keys_switched_on(config.read_text())
     assert (tables["alerts"], tables["calls"]) == ({"webhook": "env:NEW"}, {"webhook": "env:CALLS"})
+
+
+def test_status_says_once_that_a_store_lacks_its_key(tmp_path: Path) -> None:
+    config = recovered(tmp_path)
+    store_secret(config, "secrets/role", "password")
+    store_secret(config, "master.key", b64encode(os.urandom(32)).decode())
+    command = [sys.executable, "-m", "threefold", "status", "--config", str(config)]
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        config.write_text(re.sub(r"(:|port=)1\b", rf"\g<1>{closed.getsockname()[1]}", config.read_text()))
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+    said = unwrapped(done.stdout + done.stderr)
+    assert (said.count("no credentials"), said.count("--from-stores")) == (1, 1), said

@@ -83,6 +83,12 @@ def credential_warnings(settings: Settings) -> list[str]:
     ]
 
 
+def credential_remedies(settings: Settings) -> list[str]:
+    """Say only how to give each missing key, for a command whose report names the fault."""
+    lacking = (store for store in settings.store if lacks_credentials(settings, store))
+    return [f"To use {store.name} again, give its key:  {how_to_give(settings, store)}" for store in lacking]
+
+
 @dataclass(frozen=True, slots=True)
 class StoreWithoutCredentials:
     """An ObjectStore that sends nothing."""

@@ -43,3 +43,5 @@ class StatusOptions(KeyOptions, work="run:status"):
     all_systems: AllSystems = False
     accept_loss: AcceptLoss = None
     verbose: Verbose = False
+
+    advises = False  # its report names a store without credentials

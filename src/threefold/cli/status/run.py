@@ -7,7 +7,9 @@ import time
 from contextlib import redirect_stderr
 
 import typer
+from rich.markup import escape
 
+from threefold.assembly.bootstrap.no_credentials import credential_remedies
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.find_settings import all_systems
@@ -43,6 +45,9 @@ async def _status(given: StatusOptions) -> None:
     settings, output = given.settings, given.output
     notes: list[str] = []
     note = output.note if output.shows_details else notes.append
+    remedies = [] if output.shows_details else credential_remedies(settings)
+    for warning in [] if output.shows_details else settings.warnings():  # with details, reading the settings has warned
+        output.warn(warning)
 
     def show(found: ProtectionStatus) -> None:
         if not output.as_json:
@@ -57,7 +62,7 @@ async def _status(given: StatusOptions) -> None:
     async with naming_other_systems(settings), open_for_status(settings, given.opener, ask_opener) as parts:
         whole = await read_status(parts, used_s=time.process_time(), note=note, early=show)
     rest = view.other_lines(whole) if output.verbose else summary.other_lines(whole, notes)
-    output.report(status_json(whole), *rest)
+    output.report(status_json(whole), *rest, *map(escape, remedies))
 
 
 def _check(given: StatusOptions) -> int:
