@@ -32,6 +32,12 @@ class Doubt(InResult):
         return self
 
 
+class FilesDoubt(InResult):
+    """A note that recovered rows may lack their files."""
+
+    __slots__ = ()
+
+
 class StoreAway(str):  # noqa: SLOT000 - a subclass of str can have no slot
     """A note that a request to ``store`` has failed. A store that is away causes one in each step of the work."""
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -129,7 +130,7 @@ class _NoRequests(MemoryStore):
 
 def _parts(kind: type[MemoryStore] = MemoryStore) -> Any:
     stores = {name: kind(name) for name in _NAMES}
-    return SimpleNamespace(stores=stores, keyring=Keyring(bytes(32)), clock=SystemClock())
+    return SimpleNamespace(stores=stores, keyring=Keyring(bytes(32)), clock=SystemClock(), settings=Mock(source=None))
 
 
 async def _write(parts: Any, status: LeaderStatus, after_s: float = 0, names: tuple[str, ...] = _NAMES) -> None:

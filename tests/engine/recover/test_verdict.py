@@ -16,6 +16,7 @@ from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.point.verdict import Verdict, verdict_of
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.notes import FilesDoubt
 from threefold.storage.quorum.degraded import PERIODS, Declaration
 
 COMMIT, IDLE = (datetime(2027, 1, 2, hour, tzinfo=UTC) for hour in (10, 12))
@@ -23,9 +24,16 @@ END = Lsn(1000)
 WAITS = LeaderReport((1, 1), IDLE, streaming=True, wal_end=(IDLE, END), commits_wait=True)
 
 
-def _verdict(report: LeaderReport | None, *notes: str, target: Any = None, has_limit: bool = False) -> Verdict:
-    plan = Mock(target=target or Latest(), is_earlier_history=False, end=END)
-    found = verdict_of(plan, StopPoint(END, 1, COMMIT, END), report, notes, has_limit=has_limit, is_copy=False)
+def _verdict(
+    report: LeaderReport | None,
+    *notes: str,
+    target: Any = None,
+    has_limit: bool = False,
+    is_copy: bool = False,
+    history: Any = None,
+) -> Verdict:
+    plan = Mock(target=target or Latest(), is_earlier_history=False, end=END, history=history)
+    found = verdict_of(plan, StopPoint(END, 1, COMMIT, END), report, notes, has_limit=has_limit, is_copy=is_copy)
     assert not [each for each in lapses(found.loss) if each.startswith("term")]
     return found
 
@@ -39,6 +47,10 @@ def _verdict(report: LeaderReport | None, *notes: str, target: Any = None, has_l
         (replace(WAITS, stopped=True), False, "after Threefold had stopped"),
         (replace(WAITS, commits_wait=False), False, "missing only if they did not wait"),
         (replace(WAITS, confirms_early=True), False, "10:00:00 UTC may be missing"),
+        (replace(WAITS, may_spool=True), False, "worked on without the stores"),
+        (replace(WAITS, follows_source=True), False, "10:00:00 UTC may be missing"),
+        (replace(WAITS, confirmed=Lsn(1001)), False, "10:00:00 UTC may be missing"),
+        (replace(WAITS, confirmed=END), False, "none is lost, unless"),
         (None, False, "cannot show"),
     ],
 )
@@ -57,3 +69,17 @@ def test_all_doubts_become_one_warning() -> None:
 
 def test_a_chosen_moment_is_no_loss() -> None:
     assert _verdict(WAITS, target=Time(IDLE)) == Verdict("2027-01-02 12:00:00 UTC")
+
+
+def test_the_result_warns_of_rows_without_their_files() -> None:
+    found = _verdict(WAITS, FilesDoubt("files may be missing"), target=Time(IDLE))
+    assert found == Verdict("2027-01-02 12:00:00 UTC", "files may be missing.", is_warning=True)
+
+
+def test_a_copy_is_silent_only_if_all_commits_waited() -> None:
+    assert not _verdict(WAITS, is_copy=True).loss
+    assert "missing" in _verdict(replace(WAITS, commits_wait=False, confirms_early=True), is_copy=True).loss
+
+
+def test_the_newest_history_lacks_the_commits_of_the_others() -> None:
+    assert "only another history has" in _verdict(WAITS, history=Mock()).loss

@@ -97,7 +97,7 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
         data, old = home / "new/data", here.primary.server
         here.servers.append(Server(old.binaries, data, old.port))
         command = "recover", "--into", data, "--start", "--port", str(old.port), "--production"
-        first = await _printed(here, *command, code=1, config=without_files)
+        first = await _printed(here, *command, "--verbose", code=1, config=without_files)
         for text in ("accepts writes", "files of key are not recovered", "1 file deleted shortly", "Add a [[files]]"):
             assert text in first
         assert "can have a row without its file" in first

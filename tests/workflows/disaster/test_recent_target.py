@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -42,7 +43,7 @@ async def test_a_recovery_waits_for_the_beacon_that_covers_its_time_if_commits_d
     change: dict[str, Any], lives: bool
 ) -> None:
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
-    parts = SimpleNamespace(stores=stores, keyring=Keyring(bytes(32)), clock=SystemClock())
+    parts = SimpleNamespace(stores=stores, keyring=Keyring(bytes(32)), clock=SystemClock(), settings=Mock(source=None))
     at = parts.clock.now()
     last = leader_status(at=at.isoformat(), received=Lsn(0x6000), **change)
     following = replace(last, beat=last.beat + 1, at=(at + timedelta(seconds=PERIOD_S)).isoformat())

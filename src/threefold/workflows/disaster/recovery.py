@@ -126,7 +126,9 @@ def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedS
             awaited=leader == awaited,
             waits_for_line=leader.waits_for_line,
             confirms_early=_confirms_early(leader),
-            commits_wait=_commits_wait(leader) and parts.settings.source is None,
+            commits_wait=_commits_wait(leader),
+            may_spool=parts.settings.failover.without_quorum == "spool",
+            follows_source=parts.settings.source is not None,
         )
 
     async def answering() -> str:

@@ -17,7 +17,7 @@ from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.notes import Doubt, InResult
+from threefold.kernel.notes import Doubt, FilesDoubt, InResult
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import DRAINED, concerns
@@ -136,7 +136,7 @@ async def _within_period(
     earlier = [key for key, at in places.items() if at[:2] == (system, stop.timeline) and at.start < stop.end]
     for key in declared.active():
         if key in earlier and not concerns(key, system, extent.timeline):
-            return (
+            return FilesDoubt(
                 f"this moment is in a period in which work went on unprotected, from {places[key].start} until the "
                 "server was replaced: files that were saved in it may be missing"
             )
@@ -145,7 +145,7 @@ async def _within_period(
             ended = await declared.read(key)
             is_own = not is_of_other_history(datetime.fromisoformat(ended.at), extent.part, parts)
             if is_own and (ended.end or 0) > stop.end:
-                return (
+                return FilesDoubt(
                     f"this moment is in a period in which work went on unprotected, from {ended.start} until "
                     f"{ended.moment}: files that were saved in it may be missing, as they were stored later"
                 )

@@ -27,6 +27,8 @@ class LeaderReport:
     awaited: bool = False
     confirms_early: bool = False  # commits do not wait for the stores, as with durability async
     commits_wait: bool = False  # the primary is known to let every commit wait for the stores
+    may_spool: bool = False  # without two stores, the leader confirms commits from its own disk
+    follows_source: bool = False  # the primary is the copy of a managed database, whose commits never wait
     waits_for_line: bool = False  # the primary streams, but the log is behind it
 
     @property

@@ -14,7 +14,7 @@ from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.wal.stop_point import StopPoint
-from threefold.kernel.notes import Doubt
+from threefold.kernel.notes import Doubt, FilesDoubt
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,37 +39,60 @@ def verdict_of(
     wants_newest = isinstance(plan.target, Latest) and not plan.is_earlier_history
     last = stop.last_commit or plan.snapshot.stopped
     reasons = list(dict.fromkeys(each.reason for each in notes if isinstance(each, Doubt)))
-    if wants_newest and report and report.confirms_early and not reasons and not is_copy:
-        reasons = ["they did not wait for the stores"]
-    if reasons:
-        return Verdict(_shown(last), f"commits after {_shown(last)} may be missing: {'; '.join(reasons)}.", True)
-    if isinstance(plan.target, Time) and not stop.notes:  # a note can say that the replay ends earlier
-        return Verdict(_shown(plan.target.at))
+    if wants_newest and report and not is_copy:
+        reasons += _reported_reasons(report, plan)
+    if isinstance(plan.target, Time) and not (reasons or stop.notes):  # a note can say that the replay ends earlier
+        last = plan.target.at
+    warnings = [f"commits after {_shown(last)} may be missing: {'; '.join(reasons)}"] if reasons else []
+    warnings += dict.fromkeys(each for each in notes if isinstance(each, FilesDoubt))
+    if warnings:
+        return Verdict(_shown(last), f"{'. Also, '.join(warnings)}.", is_warning=True)
     if not isinstance(plan.target, Latest):
         return Verdict(_shown(last))
     if report is None or not wants_newest:
         return Verdict(_shown(last), f"The stores cannot show whether commits after {_shown(last)} are missing.")
-    if report.wal_end and report.wal_end[1] <= plan.end:  # the server was idle after its last commit
-        last = max(last, report.wal_end[0])
-    return Verdict(_shown(last), _without_known_loss(report, _shown(last), has_limit=has_limit, is_copy=is_copy))
+    if report.wal_end and report.wal_end[1] <= plan.end and not report.follows_source:
+        last = max(last, report.wal_end[0])  # the server was idle after its last commit
+    moment = _shown(last)
+    if plan.history:
+        return Verdict(moment, f"The commits that only another history has are left out. {_if_worked_on(moment)}")
+    return Verdict(moment, _without_known_loss(report, moment, has_limit=has_limit, is_copy=is_copy))
+
+
+def _reported_reasons(report: LeaderReport, plan: Plan) -> list[str]:
+    """List the signs of a loss in the leader's last report."""
+    if report.follows_source:
+        return ["they did not wait for the stores, and the managed database's copy can have lacked earlier ones too"]
+    if report.confirms_early:
+        return ["they did not wait for the stores"]
+    if report.confirmed is not None and report.confirmed > plan.end:
+        return ["the old server has written more than this recovery has read"]
+    return []
 
 
 def _without_known_loss(report: LeaderReport, moment: str, *, has_limit: bool, is_copy: bool) -> str:
     """Say under which condition commits after ``moment`` are lost, although the stores show no sign of it."""
+    always_waited = report.commits_wait and not (has_limit or report.may_spool or report.follows_source)
+    if is_copy:  # its original may work, or be lost
+        return "" if always_waited and not report.stopped else _if_worked_on(moment)
     if report.stopped:
         condition = "the old server worked on after Threefold had stopped, for example after pg_upgrade"
-    elif has_limit:
-        condition = "the old server worked on without the stores, which max_wait allows"
-    elif is_copy:
-        return ""
-    elif report.commits_wait:
+    elif always_waited:
         return (
             "Commits waited for the stores, so none is lost, unless the old server ran during this recovery, or "
             "that wait was switched off."
         )
+    elif has_limit or report.may_spool:
+        setting = "max_wait" if has_limit else "without_quorum"
+        condition = f"the old server worked on without the stores, which {setting} allows, or during this recovery"
     else:
-        condition = "they did not wait for the stores"
+        condition = "they did not wait for the stores, or the old server ran during this recovery"
     return f"The stores show no loss. Commits after {moment} are missing only if {condition}."
+
+
+def _if_worked_on(moment: str) -> str:
+    """Return the statement that holds whatever has become of the old server."""
+    return f"If the original has commits after {moment}, they are missing here."
 
 
 def _shown(moment: datetime) -> str:
