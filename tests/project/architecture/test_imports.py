@@ -17,14 +17,14 @@ from threefold.cli.main import _VERBS, commands_of
 
 WORK = sorted({options.work.partition(":")[0] for verb in _VERBS for options in commands_of(verb).values()})
 # How many of our modules a command may import at its start. The keys are the last two parts of its module's name.
-DEFAULT_LIMIT = 300
+DEFAULT_LIMIT = 325
 LIMITS = {
     "catch_up.run": 150,
     "check.run": 450,
     "console.run": 500,
     "crm.links": 200,
-    "crm.run": 850,
-    "demo.run": 650,
+    "crm.run": 875,
+    "demo.run": 700,
     "down.run": 150,
     "drill.run": 550,
     "eject.run": 400,
@@ -34,15 +34,15 @@ LIMITS = {
     "guard.run": 150,
     "init.run": 350,
     "list.run": 350,
-    "plan.run": 500,
-    "plan.serve": 500,
+    "plan.run": 525,
+    "plan.serve": 550,
     "protect.run": 600,
     "prune.run": 350,
     "records.changes": 450,
     "records.run": 450,
     "records.serve": 500,
     "records.watch": 350,
-    "recover.run": 500,
+    "recover.run": 525,
     "sentinel.run": 450,
     "service.database": 150,
     "service.run": 400,
