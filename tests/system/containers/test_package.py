@@ -86,7 +86,7 @@ def test_the_package_needs_nothing_else_and_trusts_the_machine(net: Network) -> 
 
     site = ".local/lib/python3.11/site-packages"
     here.user(f"mkdir -p {site}; echo 'raise SystemExit(9)' | tee json.py {site}/usercustomize.py")
-    here.enter("PYTHONPATH=$HOME PYTHONHOME=/none threefold demo")
+    here.user("PYTHONPATH=$HOME PYTHONHOME=/none threefold demo")
 
     here.root(_PRIVATE_AUTHORITY)
     here.wait_for(f"{_FETCH} | grep CERTIFICATE_VERIFY_FAILED")
