@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from pydantic import ValidationError
@@ -152,6 +153,13 @@ async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeyp
     reason = await log_bound_access.SnapshotAccess(parts, ["touch", tmp_path / "started"]).take()
     assert "it needs 200 MB of memory" in reason
     assert not (tmp_path / "started").exists()
+
+
+async def test_a_generous_max_memory_prevents_no_snapshot(monkeypatch):
+    monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 700 * 10**6)
+    monkeypatch.setattr(log_bound_access, "run_snapshot", AsyncMock(return_value=""))
+    parts = SimpleNamespace(settings=SimpleNamespace(snapshot=Snapshot(max_memory="1GB")))
+    assert await log_bound_access.SnapshotAccess(parts, []).take() == ""
 
 
 async def test_slow_snapshots_run_for_a_fifth_of_the_time():

@@ -19,6 +19,7 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
 
 _UNLIMITED_BYTES: Final = USUAL_BYTES + 100 * 10**6  # with the lists of a database of about 60 GB
+_MAX_NEEDED_BYTES: Final = 400 * 10**6  # a generous max_memory does not make a snapshot need more
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +48,7 @@ class SnapshotAccess:
 
         In a container, a snapshot that exceeds the memory limit can end the DRaaS server too, and commits would wait.
         """
-        needed = self.parts.settings.snapshot.max_memory or _UNLIMITED_BYTES
+        needed = min(self.parts.settings.snapshot.max_memory or _UNLIMITED_BYTES, _MAX_NEEDED_BYTES)
         if (room := room_in_limits()) < needed:
             return f"it needs {size(needed)} of memory, and the server's limit leaves {size(room)}"
         return await run_snapshot(self.command)
