@@ -12,7 +12,6 @@ from __future__ import annotations
 import gc
 import os
 import re
-import signal
 import sys
 import traceback
 from collections.abc import Callable, Coroutine
@@ -32,6 +31,7 @@ from threefold.cli.shared.invocation import invocation, use_settings, with_sudo_
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.process_image import unblock_stop_signals
 from threefold.kernel.report import log_event
 
 _EPILOG: Final = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold {verb}"
@@ -208,7 +208,7 @@ def run() -> None:
 def _run(verb: str, *, debug: bool) -> int:
     try:
         app = make_app(verb)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})  # console/jobs/runner.py blocks it until here
+        unblock_stop_signals()  # a child inherits the block of console/jobs/runner.py, or of `stop_signals_held`
         code = app(standalone_mode=False)
     except ThreefoldError as error:
         return _fail(error, with_traceback=debug)

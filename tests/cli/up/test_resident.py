@@ -10,12 +10,15 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
 
 from tests.support.forked import Forked
 from tests.support.waiting import until
+from threefold.cli.shared.output import Output
+from threefold.cli.up import resident
 from threefold.setup.create import create_home, random_ports
 from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor import hand_over, shutdown
@@ -132,3 +135,24 @@ async def test_it_stays_as_it_is_if_the_small_program_is_unusable(tmp_path: Path
         assert up.store()
         up.process.terminate()
         await up.result()
+
+
+def test_its_stop_names_the_commands_also_with_invalid_settings(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+    home = HomeFolder(tmp_path)
+    home.config.write_text("[")
+    resident._report_end(SimpleNamespace(home=home, dsn="", output=Output()))
+    printed = capsys.readouterr().out
+    assert "unknown" in printed
+    assert "--release" in printed
+
+
+async def test_a_server_that_starts_during_the_change_can_be_stopped(tmp_path: Path) -> None:
+    program = (
+        "import contextlib, signal; from threefold.cli import main\n"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})\n"
+        "with contextlib.suppress(SystemExit): main.run()\n"
+        "signal.raise_signal(signal.SIGTERM)"
+    )
+    child = Forked(["-c", program, "protect", "--help"], stdout=tmp_path / "help")
+    await until(lambda: child.poll() is not None, "end")
+    assert child.returncode == -signal.SIGTERM

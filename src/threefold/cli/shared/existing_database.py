@@ -17,6 +17,7 @@ from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
+from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.engine.guard import process_lock
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import REMOVE_HOOK, drop_slot
@@ -97,11 +98,7 @@ async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, An
 
 
 async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, Any], list[str]]:
-    folder = escape(shlex.quote(str(home.folder)))
-    commands = [
-        f"  to protect again:       threefold up {folder}",
-        f"  to take the wait back:  threefold down {folder} --release",
-    ]
+    commands = commands_after_stop(home.folder)
     try:
         commits = await primary.commits()
     except ThreefoldError as error:

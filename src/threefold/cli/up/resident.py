@@ -24,6 +24,7 @@ import psutil
 from threefold.assembly import telemetry
 from threefold.cli.shared.invocation import invocation, use_settings
 from threefold.cli.shared.output import Output
+from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
@@ -127,7 +128,7 @@ def _report_end(state: UpState) -> None:
         report_hand_over(state.output)
         return
     facts = {"stopped": True, "commits_wait": None}
-    lines = ["Threefold is stopped. Whether commits wait now is unknown."]
+    lines = ["Threefold is stopped. Whether commits wait now is unknown.", *commands_after_stop(state.home.folder)]
     command = python_command("threefold.cli.up.stopped", str(state.home.folder), flags=["-P"])
     with suppress(OSError, ValueError), start_child(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         facts, lines = json.loads(child.communicate(state.dsn.encode())[0])

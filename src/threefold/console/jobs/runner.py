@@ -21,6 +21,7 @@ import psutil
 from threefold.console.jobs.record import LOG, OUTPUT, SETTLE, End, Job, State, command_line, load_job
 from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.process_image import unblock_stop_signals
 from threefold.kernel.words import first_line
 
 _POLL_S: Final = 0.2
@@ -29,6 +30,7 @@ _PID: Final = "pid"
 
 
 def main() -> None:
+    unblock_stop_signals()  # the console blocks them when it is about to sleep
     job = load_job(Path(sys.argv[1]))
     if job is None:
         return
