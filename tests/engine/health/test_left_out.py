@@ -103,6 +103,12 @@ async def test_a_failed_search_for_applications_is_a_note() -> None:
     assert "cannot read 1 database (b)" in note
 
 
+def test_a_database_that_answers_late_gets_no_advice_on_rights() -> None:
+    late, refused = Coverage().not_recognised(["a", "b"], silent=["a"])
+    assert ("(a) in time" in late, "GRANT" in late) == (True, False)
+    assert ("(b)" in refused, "GRANT" in refused) == (True, True)
+
+
 async def test_the_leader_reports_a_forgotten_set_until_it_is_known_to_be_accepted(world: World) -> None:
     def lead(*accept: str) -> Node:
         node = Node(world, leads=True)

@@ -134,9 +134,18 @@ class Coverage:
                 what = f"whether {name} in database {database} has files in a bucket or at another provider"
                 yield f"not checked {what}: {each.error.message}", each.error
 
-    def not_recognised(self, unseen: Iterable[str]) -> Iterator[str]:
-        """Say which databases could not be read, so that their applications and gaps are unknown."""
-        if names := [each for each in unseen if not is_accepted(f"{ELSEWHERE}:{each}", self.accept)]:
+    def not_recognised(self, unseen: Iterable[str], silent: Sequence[str] = ()) -> Iterator[str]:
+        """Say which databases could not be read, so that their applications and gaps are unknown.
+
+        Those in ``silent`` gave no answer in time, so no further right would help.
+        """
+        wanted = [each for each in unseen if not is_accepted(f"{ELSEWHERE}:{each}", self.accept)]
+        if late := [each for each in wanted if each in silent]:
+            yield (
+                f"{NOT_RECOGNISED}: cannot read {plural(len(late), 'database')} ({_first(late)}) in time; "
+                "see `threefold check`"
+            )
+        if names := [each for each in wanted if each not in silent]:
             yield (
                 f"{NOT_RECOGNISED}: cannot read {plural(len(names), 'database')} ({_first(names)}); "
                 f"admit Threefold's role there (pg_hba.conf and GRANT CONNECT), "

@@ -20,6 +20,7 @@ class Recognised:
 
     applications: tuple[Application, ...]
     unseen: tuple[str, ...]  # the databases that could not be read: whether they hold an application is unknown
+    silent: tuple[str, ...] = ()  # those of them that refused nothing, but gave no answer in time
 
 
 async def application_in(sql: SqlLink, database: str) -> Application | None:
@@ -52,7 +53,7 @@ async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -
             "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY datname <> %s, oid",
             database_name(dsn),
         )
-    found, unseen = [], []
+    found, unseen, silent = [], [], []
     for database in (row["datname"] for row in rows):
         try:
             if (left_s := deadline - now()) <= 0:
@@ -63,4 +64,7 @@ async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -
             is_for_maintenance = database == maintenance.DATABASE and database != database_name(dsn)
             if not (is_for_maintenance and is_refusal(error)):  # pg_hba.conf often admits only the application's
                 unseen.append(database)
-    return Recognised(tuple(filter(None, found)), tuple(unseen))
+            lacks_right = is_refusal(error) or "permission denied" in error.message
+            if isinstance(error, Unavailable) and not lacks_right:
+                silent.append(database)
+    return Recognised(tuple(filter(None, found)), tuple(unseen), tuple(silent))

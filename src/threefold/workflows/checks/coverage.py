@@ -42,11 +42,12 @@ class Survey:
     counted: tuple[RowsElsewhere, ...]
     gaps: tuple[LeftOut, ...]
     notes: tuple[Finding, ...]
+    silent: tuple[str, ...] = ()  # those of ``unseen`` that gave no answer in time
 
     def unknown(self, coverage: Coverage) -> Iterator[Finding]:
         """Yield a finding of the severity UNKNOWN for each gap that could not be looked for."""
         for database in self.unseen:
-            for text in coverage.not_recognised([database]):
+            for text in coverage.not_recognised([database], self.silent):
                 for kind in (DATABASE, KEYS, ELSEWHERE):
                     yield Finding(f"{LEFT_OUT}/{kind}/{database}", Severity.UNKNOWN, text)
         for each in self.counted:
@@ -68,7 +69,7 @@ async def survey(coverage: Coverage, dsn: str, clock: Clock, recognition_s: floa
     uncovered = await find_uncovered(coverage, found.applications)
     gaps = (*uncovered.gaps, *coverage.missing_keys(found.applications), *coverage.files_elsewhere(counted))
     limits = written_after_row(found.applications) if coverage.sets else []
-    return Survey(found.applications, found.unseen, counted, gaps, (*limits, *uncovered.notes))
+    return Survey(found.applications, found.unseen, counted, gaps, (*limits, *uncovered.notes), found.silent)
 
 
 async def check_sets(context: Context) -> list[Finding]:

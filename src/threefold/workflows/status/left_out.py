@@ -62,7 +62,7 @@ async def read_applications(
 
 async def _look(coverage: Coverage, dsn: str, clock: Clock) -> ApplicationsSeen:
     found = await survey(coverage, dsn, clock, _RECOGNITION_S, _ROWS_S)
-    notes = list(coverage.not_recognised(found.unseen))
+    notes = list(coverage.not_recognised(found.unseen, found.silent))
     for text, error in coverage.not_counted(found.counted):
         notes.append(f"{text}; {_MORE_TIME if isinstance(error, Unavailable) else error.hint}")
     notes += ["; ".join(filter(None, [each.text, each.remedy])) for each in found.notes]
