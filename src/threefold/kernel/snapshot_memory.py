@@ -54,3 +54,6 @@ def _too_low(limit: int, fixed: int) -> Refused:
         f"a snapshot of this database needs more memory than the limit of {size(limit)}",
         hint=f'set max_memory = "{math.ceil(proposed / _MB / 10) * 10}MB" in [snapshot], or remove that setting',
     )
+
+
+USUAL_PACK_BYTES: Final = buffers_within(None, threads=2, chunks=0, files=0).pack_bytes

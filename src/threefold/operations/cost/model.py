@@ -23,6 +23,7 @@ from typing import Final
 
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.snapshot_memory import USUAL_PACK_BYTES
 from threefold.operations.cost.measurements import YEAR_S, Flow, Growth, Measurements, Setup
 from threefold.operations.cost.prices import OWN, Prices, Provider
 from threefold.operations.cost.projection import traffic_under
@@ -186,7 +187,7 @@ def costs(measured: Measurements, choice: ProtectionPlan, prices: Prices, assume
         storage += storage_cost(stays.bytes, grows, at)
         requests += requests_cost(flow, at)
         transfer += transfer_cost(flow, at, stays.bytes)
-        first += grows.base / (16 * 2**20) * at.put / _MILLION
+        first += grows.base / USUAL_PACK_BYTES * at.put / _MILLION
         egress += recovery_bytes(grows) / len(choice.providers) / GB * at.egress
         machines += at.machine
     processing = MONTHS * (prices.draas + machines + (prices.standby if choice.standby == "warm" else 0.0))

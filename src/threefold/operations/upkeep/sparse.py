@@ -1,6 +1,6 @@
 """Chooses the packs to repack: those in which most bytes are unneeded. Pure.
 
-Prune deletes a pack when no kept snapshot references it. One referenced chunk keeps the whole pack of 16 MiB or more,
+Prune deletes a pack when no kept snapshot references it. One referenced chunk keeps the whole pack of several MB,
 so data that rarely changes can keep old packs for years. A chunk is *live* if a kept snapshot references it; a pack is
 *sparse* if less than the fraction ``below`` of its bytes is live. The plan takes the sparsest packs first and copies at
 most ``max_copied`` bytes. It is empty unless it frees at least ``min_gain`` bytes in addition to the size of the
