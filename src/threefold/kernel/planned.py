@@ -8,9 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.stop_mark import POWER_OFF, STOP_MARK
 
-STOP_MARK: Final = "THREEFOLD_PLANNED_STOP"  # names the file that a unit creates before a restart or a reboot
-POWER_OFF: Final = ".off"  # the suffix of that file if the machine shuts down, also for a reboot
 HAND_OVER: Final = "run/hand-over"  # see supervisor/hand_over.py
 _STALLED_S: Final = 600.0
 _TURN_S: Final = 300.0

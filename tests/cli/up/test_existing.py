@@ -63,11 +63,11 @@ def _listed(*timelines: int) -> dict[str, Any]:
     ],
 )
 async def test_the_first_snapshot_is_not_skipped_because_the_status_runs_out_of_time(
-    monkeypatch: pytest.MonkeyPatch, listed: Any, outcome: str | None, leader: Any
+    monkeypatch: pytest.MonkeyPatch, tmp_path, listed: Any, outcome: str | None, leader: Any
 ) -> None:
     late = {"leader": leader, "log": None, "snapshots": [], "trouble": "too few stores answer"}
     monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
     stack, schedule = _stack({"status": late, "list": listed, "snapshot": {}}), Mock()
-    await ExistingPrimarySteps(Mock(), UpOptions(), None).take_first_snapshot(stack, schedule)
+    await ExistingPrimarySteps(Mock(folder=tmp_path), UpOptions(), None).take_first_snapshot(stack, schedule)
     assert [name for name, *_ in schedule.method_calls] == [outcome] * bool(outcome)
     assert ("snapshot" in stack.verbs) == (outcome == "done")

@@ -24,6 +24,7 @@ OTHER_PROGRAMS = {
     "threefold/postgres/server/process.py",
     "threefold/postgres/server/single_user.py",
     "threefold/service/account.py",
+    "threefold/service/database_cluster.py",
     "threefold/service/sudo.py",
     "threefold/service/systemctl.py",
     "threefold_crm/demo/telephone.py",

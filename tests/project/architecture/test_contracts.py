@@ -23,6 +23,7 @@ WITH_TYPES = """
     threefold_crm.demo.questions threefold_crm.request_context engine.failover.agent_beacon engine.health.beacon
     engine.recover.plan.log engine.health.files_beacon engine.standby.position engine.undo.alerts.beacon
     operations.drill.application operations.drill.new_machine operations.monitoring.faults storage.quorum.upgrade_notice
+    engine.recover.wal.stop_point
 """
 
 

@@ -17,8 +17,9 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.planned import STOP_MARK, SetUpMark
+from threefold.kernel.planned import SetUpMark
 from threefold.kernel.report import log_event
+from threefold.kernel.stop_mark import STOP_MARK
 from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
