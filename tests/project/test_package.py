@@ -5,9 +5,12 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import ssl
 import subprocess
+import sys
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from tools.package import stages
@@ -33,3 +36,11 @@ def test_a_download_with_another_checksum_stops_the_build(tmp_path: Path, monkey
     monkeypatch.setattr(os, "environ", system_environment())
     with pytest.raises(SystemExit, match="hash mismatch"):
         stages.Stages(tmp_path).python()
+
+
+def test_the_sender_for_phones_finds_the_authorities_of_the_machine(monkeypatch) -> None:
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.setitem(sys.modules, "sitecustomize", SimpleNamespace(MACHINE_AUTHORITIES="/machine.pem"))
+    module = vars(ssl) | {"SSLContext": SimpleNamespace()}
+    exec((stages.HERE / "python/ssl.py.append").read_text(), module)
+    assert module["get_default_verify_paths"]().cafile == "/machine.pem"
