@@ -191,6 +191,15 @@ async def test_a_full_disk_that_stops_postgresql_is_one_event(office) -> None:
     assert await office.after(100) == ["protection over"]
 
 
+async def test_a_second_files_agent_is_worse(office) -> None:
+    office.world.tasks.append(asyncio.create_task(office.world.clock.sleep(1000)))
+    primary = PrimaryState(False, "", "on", guard=GUARD_SESSION)
+    for agent, stage in (("threefold_files_a", "began"), ("threefold_files_b", "worse")):
+        office.sender("files")(faults.of_ended_standby(agent, primary, office.setup))
+        assert await office.after(200) == [f"protection {stage}"]
+        assert office.text.count(f"{agent} has ended") == 1
+
+
 async def test_the_next_leader_ends_what_three_other_processes_began(office) -> None:
     office.world.tasks.append(asyncio.create_task(office.world.clock.sleep(1000)))
     primary = PrimaryState(False, "", "on", guard=GUARD_SESSION)

@@ -13,12 +13,22 @@ from threefold.supervisor import hand_over
 from threefold.workflows.serving.last_alert import LastAlert
 
 
-@pytest.mark.parametrize(("host", "is_silent"), [("/run/postgresql", True), ("db.invalid", False)])
-def test_a_reboot_is_silent_only_if_postgresql_stops_too(tmp_path, monkeypatch, host, is_silent) -> None:
+@pytest.mark.parametrize(
+    ("dsn", "is_silent"),
+    [
+        ("host=/run/postgresql", True),
+        ("host=db.invalid hostaddr=::1", True),
+        ("host=db.invalid", False),
+        ("host=/run/postgresql,db.invalid", False),
+        ("hostaddr=203.0.113.9", False),
+        ("service=crm", False),
+    ],
+)
+def test_a_reboot_is_silent_only_if_postgresql_stops_too(tmp_path, monkeypatch, dsn, is_silent) -> None:
     monkeypatch.setenv(STOP_MARK, str(tmp_path / "planned"))
     for suffix in ("", POWER_OFF):
         (tmp_path / f"planned{suffix}").touch()
-    settings = SimpleNamespace(system=SimpleNamespace(name="crm", dsn=f"host={host}"))
+    settings = SimpleNamespace(system=SimpleNamespace(name="crm", dsn=dsn))
     assert LastAlert(settings, "threefold", lambda: True)._is_planned() is is_silent
 
 

@@ -19,10 +19,12 @@ from threefold.kernel.errors import NotFound
 from threefold.kernel.keys import Keyring
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.upgrade.registration import register
+from threefold.workflows.checks import processes
+from threefold.workflows.checks import receivers as receiver_checks
 from threefold.workflows.status import boot_units
 from threefold.workflows.status.health import setup_of
 from threefold.workflows.status.outside_watch import has_outside_heartbeat, sentinel_hosts
-from threefold.workflows.status.setup_list import Host, SetupItem, decide
+from threefold.workflows.status.setup_list import Host, SetupItem, as_running, decide
 
 CLOUDS = ('url = "s3://a"', 'url = "gs://b"', 'url = "az://c"')
 LOCAL = 'url = "s3://a"\nendpoint = "http://127.0.0.1:910{}"'
@@ -108,6 +110,16 @@ def test_the_loss_tells_nobody_until_something_outside_watches(tmp_path, host, r
 def test_a_heartbeat_on_this_machine_does_not_count(tmp_path: Path, host: str) -> None:
     _items(tmp_path, Host(), system=f'[alerts]\nheartbeat = "http://{host.replace("OWN", socket.gethostname())}/a"')
     assert has_outside_heartbeat(load(tmp_path / "threefold.toml")) is (host == "203.0.113.9")
+
+
+def test_a_heartbeat_that_the_server_does_not_call_is_no_watch(tmp_path: Path) -> None:
+    host = Host(has_outside_heartbeat=True)
+    watch = _items(tmp_path, host)["watch"]
+    for section, done in (("[alerts]", None), ("[snapshot]", True)):
+        outdated = list(processes._differences("protect", {}, {section: "new"}))
+        assert as_running(watch, outdated, host, tmp_path).done is done
+    failing = receiver_checks._finding(receiver_checks.UNDELIVERED, "heartbeat", "HTTP status 404", "")
+    assert not as_running(watch, [failing], host, tmp_path).done
 
 
 async def test_only_a_sentinel_that_has_registered_recently_counts(tmp_path: Path) -> None:

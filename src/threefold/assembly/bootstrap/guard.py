@@ -49,7 +49,7 @@ def dsn_outside_switch(settings: Settings, switch: int, target: str) -> str | No
     return settings.system.dsn if target not in sites and _is_single_site(settings) else None
 
 
-def is_on_this_machine(dsn: str) -> bool:
+def _is_on_this_machine(dsn: str) -> bool:
     """Decide whether a connection string leads to a socket or a loopback address."""
     host = str(conninfo_to_dict(dsn).get("host") or "/")
     return host.startswith("/") or is_loopback(host)
@@ -57,7 +57,7 @@ def is_on_this_machine(dsn: str) -> bool:
 
 def _is_single_site(settings: Settings) -> bool:
     """Decide whether the settings describe only a primary on this machine, and no place for a second one."""
-    return is_on_this_machine(settings.system.dsn) and not settings.recovery.model_fields_set & {
+    return _is_on_this_machine(settings.system.dsn) and not settings.recovery.model_fields_set & {
         "data_dir",
         "listen",
         "dsn",

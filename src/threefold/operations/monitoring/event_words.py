@@ -72,6 +72,10 @@ def of_outage(events: Sequence[Event], setup: Setup) -> Account:
     disks = [each for each in findings if is_full_disk(each)][:1]
     happened = [*(each.cause.removesuffix(ON_OWN_DISK) for each in disks), *map(what_happened, causes)]
     meaning, points = _meaning(findings, causes, setup)
+    if len(agents := _failed_agents(causes)) > 1:
+        causes = [*causes, *agents.values()]
+        happened += map(what_happened, agents.values())
+        points.update(agents)
     steps = [each.remedy for each in disks]
     steps += [_remedy(each, setup) for each in causes if not (disks and _is_on_own_disk(each))]
     if disks:
@@ -111,6 +115,13 @@ def sentence(text: str) -> str:
 
 def _is_on_own_disk(event: Event) -> bool:
     return any(ON_OWN_DISK in each.text for each in event.findings)
+
+
+def _failed_agents(causes: Sequence[Event]) -> dict[str, Event]:
+    """Return an event for each files agent that has failed by itself, under the id of its fault."""
+    faults = (fault for each in causes if each.origin is Origin.AGENT for fault in each.findings)
+    failed = (each for each in faults if each.kind == "files-agent" and each.severity is Severity.CRITICAL)
+    return {each.id: Event(each, origin=Origin.AGENT) for each in failed}
 
 
 def _may_await_stores(event: Event, events: Sequence[Event]) -> bool:

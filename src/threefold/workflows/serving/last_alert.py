@@ -8,8 +8,10 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final, Self
 
+from psycopg.conninfo import conninfo_to_dict
+
 from threefold.assembly.bootstrap.components import open_parts, primary_of
-from threefold.assembly.bootstrap.guard import guard_files, is_on_this_machine
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.engine.health.commit_rules import our_standbys
@@ -21,6 +23,7 @@ from threefold.kernel.planned import STOP_MARK, handed_over, is_powering_off, is
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.store_access import StoreAccess
+from threefold.storage.stores.address import is_loopback
 from threefold.workflows.serving.notifiers import apply_settings, new_notifier
 from threefold.workflows.status.health import setup_of
 
@@ -76,7 +79,7 @@ class LastAlert:
     def _is_planned(self) -> bool:
         """Decide whether a successor is on its way, however long it needs. If it then fails, it reports that itself."""
         if is_powering_off(self._clock):  # commits on another machine wait, and this one may not come back
-            return is_on_this_machine(self._dsn or self._settings.system.dsn)
+            return _is_surely_local(self._dsn or self._settings.system.dsn)
         name = "protect" if self._standby == APPLICATION_NAME else self._standby.removeprefix(f"{APPLICATION_NAME}_")
         is_handed_over = STOP_MARK not in os.environ and name in handed_over(self._settings.folder)
         return is_handed_over or is_stop_planned(self._settings.system.name, self._clock)
@@ -108,3 +111,10 @@ class LastAlert:
                     return None
                 await self._clock.sleep(_POLL_S)
             return state
+
+
+def _is_surely_local(dsn: str) -> bool:
+    """Decide whether every server of a connection string is on this machine. A service file can name any address."""
+    given = {key: os.environ.get(f"PG{key.upper()}") for key in ("host", "hostaddr", "service")} | conninfo_to_dict(dsn)
+    hosts = str(given["hostaddr"] or given["host"] or "/").split(",")
+    return not given["service"] and all(each.startswith(("/", "@")) or is_loopback(each) for each in hosts)

@@ -9,7 +9,7 @@ import os
 import shlex
 import socket
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +17,8 @@ from threefold.assembly.bootstrap.alerts import receivers_of
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.engine.failover.agent_beacon import SILENCE_S
+from threefold.engine.health.checks import reported
+from threefold.kernel.finding import Finding
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.words import sentence, together
 from threefold.operations.drill.reports.schedule import History, day_of
@@ -78,7 +80,24 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     drills = status.drills.history if status and status.drills else None
     silent = [store.name for store in status.stores if not store.answers] if status else []
     config = config or settings.folder / "threefold.toml"
-    return decide(settings, config, host, receivers_of(settings), drills, silent=silent)
+    items = decide(settings, config, host, receivers_of(settings), drills, silent=silent)
+    faults = reported(status.leader.checks) if status and status.leader else ()
+    return [as_running(each, faults, host, config) for each in items]
+
+
+def as_running(item: SetupItem, faults: Sequence[Finding], host: Host, config: Path) -> SetupItem:
+    """Reopen an entry that the settings fulfil, if the leader's ``faults`` show that they have no effect."""
+    needs_heartbeat = item.key == "watch" and host.has_outside_heartbeat
+    if not item.done or not (item.key == "alerts" or needs_heartbeat):
+        return item
+    causes = {each.id: each.cause for each in faults}
+    if "[alerts]" in causes.get("settings-outdated/protect", ""):
+        text = f"A new {'heartbeat' if needs_heartbeat else 'receiver'} is not used until Threefold is restarted."
+        return replace(item, done=None, text=text)
+    if needs_heartbeat and "alerts/heartbeat" in causes:
+        text = "The heartbeat cannot be called, so a loss of the machine may tell nobody."
+        return replace(item, done=None, text=text, command=f"threefold alerts set --config {shlex.quote(str(config))}")
+    return item
 
 
 def _watchers(status: ProtectionStatus, watched: str) -> tuple[str, ...] | None:
