@@ -4,7 +4,7 @@ Messages spell a command as root would type it in the folder of the settings: ``
 `as_typed` makes that ``sudo threefold check --config /srv/dr/threefold.toml``. user_shell.py describes the reader.
 
 A command is recognized in backticks, at the start of a line, after a colon, and after words such as "run" and "see".
-A name in a sentence stays as it is: "`threefold up` is not running".
+A name in a sentence stays as it is: "`threefold up` is not running". So does text in quotes, such as a file's name.
 """
 
 from __future__ import annotations
@@ -26,13 +26,14 @@ _TAKES_SYSTEM: Final = "service (?:install|restart|uninstall)"
 _TAKES_NEITHER: Final = "demo|init|(?:service|alerts|storage) [a-z][a-z-]+"
 
 _WORD: Final = r"""(?:'[^'\n]*'|"[^"\n]*"|[^\s`'"();,.:#&|\[]|[,.:](?=[^\s)\[]))+"""
+_QUOTED: Final = r"""(?<![^\s=(])(?:'[^'\n]*'|"[^"\n]*")+"""
 _COMMAND: Final = (
     rf"(?<![\w/.-])threefold (?P<verb>{_TAKES_SETTINGS}|{_TAKES_FOLDER}|{_TAKES_SYSTEM}|{_TAKES_NEITHER})(?![\w-])"
     rf"(?P<rest>(?: (?!threefold ){_WORD})*)"
 )
 _INVITATION: Final = r"(?:^ *|[:;] |  |&& |\b(?:[Rr]un|[Ss]ee|[Uu]se|[Tt]ry|[Tt]hen|(?:[Ss]|[Rr]es)tart|with|or) )"
 _BEFORE_COMMAND: Final = rf"(?:{_INVITATION}|[`(]|\[[a-z /]+\] ?|^ *(?:\d+\.|[-→]) )$"
-_AFTER_COMMAND: Final = r"$|[`;,.:)\n]|\[/| [ (&#|]"
+_AFTER_COMMAND: Final = r"$|[`;)\n]|[,.:](?! --)|\[/| [ (&#|]"
 # Text that is not for this shell: a line of a unit, of settings or of a Containerfile, and a command in a container.
 _ELSEWHERE: Final = r"^Exec\w+=|^# |pre_promote: $|\bRUN |\b(?:docker|podman|kubectl) [^`;,]*$"
 # Without arguments, these usually name a process or an earlier step.
@@ -69,7 +70,7 @@ def as_typed(text: str, shell: Shell) -> str:
         return text
     text = re.sub(_NEEDS_ROOT, partial(_prefixed, "sudo "), text)
     # The shell opens the file of a redirection before sudo runs.
-    return re.sub(r"(\bsudo .*) >> /etc/", r"\1 | sudo tee -a /etc/", text)
+    return re.sub(" >> /etc/", _appending, text)
 
 
 def commands_in(text: str) -> Iterator[str]:
@@ -81,9 +82,17 @@ def _line_before(found: re.Match[str]) -> str:
     return found.string[: found.start()].rpartition("\n")[2]
 
 
+def _is_quoted(found: re.Match[str]) -> bool:
+    return any(each.start() < found.start() < each.end() for each in re.finditer(_QUOTED, found.string))
+
+
+def _appending(found: re.Match[str]) -> str:
+    return " | sudo tee -a /etc/" if "sudo " in _line_before(found) and not _is_quoted(found) else found[0]
+
+
 def _begins_command(found: re.Match[str]) -> bool:
     before = _line_before(found)
-    return bool(re.search(_BEFORE_COMMAND, before)) and not re.search(_ELSEWHERE, before)
+    return bool(re.search(_BEFORE_COMMAND, before)) and not re.search(_ELSEWHERE, before) and not _is_quoted(found)
 
 
 def _is_proposed(found: re.Match[str]) -> bool:
@@ -102,10 +111,11 @@ def _prefixed(prefix: str, found: re.Match[str]) -> str:
 
 def _completed(shell: Shell, found: re.Match[str]) -> str:
     verb, rest = found["verb"], found["rest"]
-    if not _is_proposed(found) or "--help" in rest.split():
+    options = re.sub(_QUOTED, "", rest)
+    if not _is_proposed(found) or "--help" in options.split():
         return found[0]
     start = f"{shell.sudo}{shell.program} {verb}"
-    if re.search(r" (?:--config|-c|--system|--all|--from-stores)(?![\w-])", rest):
+    if re.search(r" (?:--config|-c|--system|--all|--from-stores)(?![\w-])", options):
         return start + rest
     lacks_argument = not rest or rest.startswith(" -")
     for verbs, argument in ((_TAKES_FOLDER, shell.folder), (_TAKES_SYSTEM, shell.system)):

@@ -17,6 +17,7 @@ import threefold as package
 from tests.support.command_line import place, threefold  # noqa: F401 - a fixture
 from tests.support.command_tree import commands
 from tests.support.docs.grammar import parser, problem
+from threefold.cli.records import view as records_view
 from threefold.cli.shared.invocation import for_shell, invocation, use_settings
 from threefold.kernel.hints import Shell, as_typed, commands_in
 from threefold.kernel.user_shell import program_for_sudo
@@ -52,6 +53,9 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
         ("run `threefold service install`", "run `sudo threefold service install dr`"),
         ("stop it:  kill -INT $(head -1 /x)", "stop it:  sudo kill -INT $(sudo head -1 /x)"),
         ("threefold eject --to . --quiet", "sudo threefold eject --config F --to . --quiet"),
+        ("threefold files list 'a: ls -l -c'", "sudo threefold files list 'a: ls -l -c' --config F"),
+        ("threefold files list a/Inc. --deleted", "sudo threefold files list --config F a/Inc. --deleted"),
+        ("it's late: threefold check; it's", "it's late: sudo threefold check --config F; it's"),
         ("see journalctl -u x", "see sudo journalctl -u x"),
         ("chown a: /x && chmod o+x /y", "sudo chown a: /x && sudo chmod o+x /y"),
         ("apt-get install a && echo b >> /etc/c", "sudo apt-get install a && echo b | sudo tee -a /etc/c"),
@@ -72,6 +76,8 @@ def test_a_command_is_completed_once(written: str, typed: str) -> None:
         "docker compose run threefold status",
         "RUN apt-get update && apt-get install x",
         "see threefold status --help",
+        'no row has "then run threefold check"',
+        shlex.quote("Bob's notes: sudo echo >> /etc/x; rm -r y"),
         "ExecStop=/bin/sh -c 'sleep 1; systemctl stop x'",
         "# Change it with `systemctl edit`.",
         "systemctl start failed: no such unit",
@@ -79,6 +85,12 @@ def test_a_command_is_completed_once(written: str, typed: str) -> None:
 )
 def test_other_text_stays(text: str) -> None:
     assert as_typed(text, _SUDO) == text
+
+
+def test_the_command_that_applies_an_undo_has_sudo(monkeypatch) -> None:
+    monkeypatch.setattr("threefold.cli.shared.invocation.calling_shell", lambda _: _SUDO)
+    with invocation(for_person=True):
+        assert records_view._command(["undo", "7"], "--apply").text == "  sudo threefold records undo 7 --apply"
 
 
 def test_each_command_gets_the_settings_in_the_form_that_it_takes() -> None:

@@ -12,6 +12,7 @@ from typing import Any
 from rich.console import RenderableType
 from rich.markup import escape
 from rich.segment import Segment, Segments
+from rich.style import Style
 
 from threefold.cli.shared.words import moment, table
 from threefold.engine.files import browse
@@ -32,6 +33,11 @@ class _Lines(Segments):
     soft_wrap = True
 
 
+def _verbatim(line: str, *, bold: bool = False) -> _Lines:
+    """Keep a line with a file's name from being completed like a hint."""
+    return _Lines([Segment(line, Style(bold=bold)), Segment.line()])
+
+
 def sets(found: Sequence[SetSummary]) -> View:
     facts = {"sets": list(map(asdict, found))}
     if not found:
@@ -47,12 +53,12 @@ def sets(found: Sequence[SetSummary]) -> View:
 def folder(catalogue: Catalogue, path: bytes, at: datetime | None, *, only_deleted: bool) -> View:
     """The entries of a folder; with ``only_deleted``, the deleted files at any depth."""
     entries = list((browse.deleted_entries if only_deleted else browse.entries)(catalogue, path, at))
-    facts, where = {"entries": list(map(_entry_facts, entries))}, escape(full_name(catalogue.stores.name, path))
+    facts, where = {"entries": list(map(_entry_facts, entries))}, full_name(catalogue.stores.name, path)
     if not entries:
-        return facts, [f"{where} has no deleted files." if only_deleted else f"{where} is empty."]
+        return facts, [_verbatim(f"{where} has no deleted files." if only_deleted else f"{where} is empty.")]
     deleted_count = sum(each.deleted for each in entries)
     total = plural(len(entries), "entry", "entries") + (f", {deleted_count:,} deleted" if deleted_count else "")
-    return facts, [_Lines([Segment("".join(map(_line, entries)))]), f"{where}: {total}."]
+    return facts, [_Lines([Segment("".join(map(_line, entries)))]), _verbatim(f"{where}: {total}.")]
 
 
 def _entry_facts(entry: Entry) -> dict[str, Any]:
@@ -90,7 +96,7 @@ def versions(catalogue: Catalogue, path: bytes, at: datetime | None) -> View:
     facts = [{**_version_facts(catalogue, each), "chosen": each == chosen} for each in history]
     lines = [f"To restore the version with *:\n  {escape(command)}"]
     lines += ["For another one, give its time with --at, or its version with --version."] * (len(history) > 1)
-    return {"versions": facts}, [f"[bold]{escape(name)}[/]", rows, *lines]
+    return {"versions": facts}, [_verbatim(name, bold=True), rows, *lines]
 
 
 def _version_facts(catalogue: Catalogue, version: Version) -> dict[str, Any]:

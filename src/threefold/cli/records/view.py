@@ -14,6 +14,7 @@ from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
 from rich.style import Style
 
+from threefold.cli.shared.invocation import program_as_typed
 from threefold.engine.undo.command import with_options
 from threefold.engine.undo.log.table_counts import describe_counts
 from threefold.engine.undo.results import (
@@ -281,7 +282,8 @@ def _notes(notes: Sequence[str]) -> Lines:
 
 
 def _command(words: Sequence[str], options: str) -> _Line:
-    return _Line(f"  threefold records {shlex.join(with_options(list(words), *shlex.split(options)))}", "bold")
+    arguments = shlex.join(with_options(list(words), *shlex.split(options)))
+    return _Line(f"  {program_as_typed()} records {arguments}", "bold")
 
 
 def _time(at: datetime) -> str:

@@ -52,6 +52,13 @@ def for_shell(text: str) -> str:
     return as_typed(text, _shell(current)) if current else text
 
 
+def program_as_typed() -> str:
+    """Return what the user types before a verb, for a command that already has all its options."""
+    current = _CURRENT.get()
+    shell = calling_shell(current.config) if current else Shell()
+    return shell.sudo + shell.program
+
+
 def _shell(current: _Invocation) -> Shell:
     config = current.config
     shell = calling_shell(config)
