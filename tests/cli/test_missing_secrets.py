@@ -18,6 +18,7 @@ from threefold.assembly.settings.toml_tables import to_text, with_keys_switched_
 from threefold.cli.init.secrets import SecretQuestions
 from threefold.cli.shared.output import Output
 from threefold.setup.from_stores.review import review
+from threefold.setup.from_stores.successor import has_source
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.setup.settings_change import set_receivers, store_secret
 from threefold.setup.unattended import Unattended
@@ -115,3 +116,13 @@ def test_status_says_once_that_a_store_lacks_its_key(tmp_path: Path) -> None:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
     said = unwrapped(done.stdout + done.stderr)
     assert (said.count("no credentials"), said.count("--from-stores")) == (1, 1), said
+
+
+def test_a_managed_source_gets_its_passwords_after_its_address_was_shown(tmp_path: Path) -> None:
+    source = {"dsn": "host=managed.invalid", "password": "file:secrets/S1", "passwords": {"my.app": "env:APP"}}
+    config = recovered(tmp_path, source=source)
+    assert has_source(load(config), config)
+    SecretQuestions(config, typist := Typist("one", "two"), Output()).for_settings()
+    settings = load(config)
+    assert list(map(settings.secret, (settings.source.password, settings.source.passwords["my.app"]))) == ["one", "two"]
+    assert typist.read.index(settings.source.dsn) < typist.read.index("managed database's password")

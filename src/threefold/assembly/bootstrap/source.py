@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -28,7 +29,11 @@ def source_config(
     """
     source, system = settings.source, settings.system
     if source is None:
-        raise BadInput("the settings have no [source] section", hint="see docs/howto/managed-postgresql.md")
+        raise BadInput(
+            "the settings have no [source] section",
+            hint="see docs/howto/managed-postgresql.md. After a recovery, this asks for its secrets: "
+            f"threefold init {shlex.quote(str(settings.folder))} --from-stores",
+        )
     try:
         name = database_name(source.dsn)
     except BadInput as error:

@@ -38,7 +38,7 @@ from threefold.setup.from_stores.disks import located
 from threefold.setup.from_stores.folder import draft_of, write_folder
 from threefold.setup.from_stores.given import GivenStore, given_stores, serving_disks
 from threefold.setup.from_stores.members import Member, members_of, voters_among
-from threefold.setup.from_stores.missing_secrets import waiting_settings
+from threefold.setup.from_stores.missing_secrets import OF_THE_PRIMARY, waiting_settings
 from threefold.setup.from_stores.reading import Reading, read_system, with_last_switch
 from threefold.setup.from_stores.review import Held
 from threefold.setup.from_stores.successor import has_own_database
@@ -270,7 +270,7 @@ def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
     if later:
         yield escape(wrapped(f"`up` asks for {together(later)}. You can skip what is lost.", "secrets"))
     for each in waiting:  # without a terminal, this is the only time that a person sees where a secret would go
-        shown = {path: value for path, value in each.values.items() if path[-1] != "dsn"}
+        shown = {path: value for path, value in each.values.items() if path not in OF_THE_PRIMARY}
         yield from (escape(wrapped(_printable(f"{dotted(path)} = {value}"), "")) for path, value in shown.items())
     others = [each for each in made.held if each.paths not in {each.off for each in waiting}]
     yield from map(escape, held_lines(others, f"\nNot used here, and kept as {OFF}lines in threefold.toml:"))

@@ -44,7 +44,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.notes import Detail
 from threefold.kernel.progress import Progress
-from threefold.setup.from_stores.successor import is_recovered, point_at_recovered, replace_switch
+from threefold.setup.from_stores.successor import has_source, is_recovered, point_at_recovered, replace_switch
 from threefold.workflows.disaster.recovery import protected_server
 from threefold.workflows.disaster.takeover_checks import refuse_during_switch, refuse_unless_lost
 
@@ -196,7 +196,7 @@ def _report(
         *(boot.steps() if boot else []),
         *([] if recovery.connections.isolated else _successor_steps(given, recovery, files, superuser())),
         *managed.next_steps(recovery, settings, as_method=given.datadir is not None),
-        *([promote] if settings.source else []),
+        *([promote] if has_source(settings, given.config) else []),
     ]
     if boot and boot.by == "systemd":  # the protection has to start at boot, too
         steps = [f"{each} --service" if re.search(r"--admin \S+$", each) else each for each in steps]

@@ -38,8 +38,10 @@ _TITLES: Final = {
     "alerts.smtp_ca_file": "the mail server's certificates",
     "records.password": "the password of the database role for undo",
     "crm.password": "the password of the CRM's database role",
+    "source.password": "the managed database's password",
+    "source.copy_password": "the password of the copy's superuser",
 }
-_OF_THE_PRIMARY: Final = (("records", "dsn"), ("crm", "dsn"))
+OF_THE_PRIMARY: Final = (("records", "dsn"), ("crm", "dsn"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +97,7 @@ class Waiting:
 
 
 def waiting_settings(config: Path) -> list[Waiting]:
-    """List what waits for a secret, and the receivers that wait only for consent. Raises BadInput."""
+    """List what waits for a secret, and the receivers and the source that wait only for consent. Raises BadInput."""
     settings = load(config)
     text = text_file.read_text(config)
     found = list(_without_files(settings))
@@ -103,7 +105,7 @@ def waiting_settings(config: Path) -> list[Waiting]:
         tables = with_keys_switched_on(text)
         groups = [each for each in review(tables, settings.folder, {}) if each.connects and off.issuperset(each.paths)]
         found += filter(None, (_waiting(each, tables, settings) for each in groups))
-    return [each for each in found if each.secrets or each.is_for_alerts]
+    return [each for each in found if each.secrets or each.is_for_alerts or ("source",) in each.off]
 
 
 def give(config: Path, waiting: Waiting, contents: Mapping[Secret, str]) -> None:
@@ -120,7 +122,7 @@ def _waiting(held: Held, tables: Any, settings: Settings) -> Waiting | None:
     if WITHHELD in values.values():
         return None
     try:  # these name the lost primary
-        values |= {path: at_server_of(values[path], settings.system.dsn) for path in _OF_THE_PRIMARY if path in values}
+        values |= {path: at_server_of(values[path], settings.system.dsn) for path in OF_THE_PRIMARY if path in values}
     except psycopg.Error:
         return None
     secrets = tuple(Secret(path, f"secrets/{_name(path)}") for path in keys if path not in values)

@@ -101,7 +101,7 @@ class Held:
     @property
     def connects(self) -> bool:
         """Whether these keys are off because they reach other hosts, so that consent and their secrets are enough."""
-        return self.why in {_SENDS, _LISTENS}
+        return self.why in {_SENDS, _LISTENS, WHOLE_SECTIONS["source"]}
 
     @property
     def concerns_drill(self) -> bool:

@@ -15,7 +15,7 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.toml_tables import with_key, with_value
+from threefold.assembly.settings.toml_tables import off_paths, with_key, with_value
 from threefold.kernel.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput
 from threefold.postgres.server.pid_file import read_pid_file
@@ -45,6 +45,13 @@ def has_own_database(settings: Settings) -> bool:
     Returns False while the dsn of a folder made from the stores still names the old primary. That site may be alive.
     """
     return not is_new(settings) or is_recovered(settings)
+
+
+def has_source(settings: Settings, config: Path) -> bool:
+    """Decide whether the database is a managed one's copy, also while [source] waits for its secrets."""
+    with suppress(OSError, ValueError):
+        return settings.source is not None or ("source",) in off_paths(config.read_text(encoding="utf-8"))
+    return False
 
 
 def remove_mark(settings: Settings) -> None:
