@@ -124,7 +124,7 @@ def _completed(shell: Shell, found: re.Match[str]) -> str:
     if not shell.settings or not re.fullmatch(_TAKES_SETTINGS, verb):
         return start + rest
     # A plain word may belong to the sentence. The place after the verb is right in any case.
-    may_be_sentence = re.search(r" [a-z]+(?: |$)", rest) and not _line_before(found).endswith("`")
+    may_be_sentence = re.search(r" [a-z]+(?: |$)", options) and not _line_before(found).endswith("`")
     ends_here = re.match(_AFTER_COMMAND, found.string[found.end() :])
     if may_be_sentence or not ends_here or {"--", "\\"} & set(rest.split()):
         return f"{start} {shell.settings}{rest}"

@@ -7,6 +7,7 @@
     keys/master.key         encrypts everything that leaves this machine (base64, 32 bytes)
     keys/master.wrapped     the same key, encrypted with the passphrase; a copy goes into every store
     secrets/                passwords, storage keys and the token of the records service, one in each file
+    superuser               the name of an existing database's superuser, unless it is postgres
     storage/S1 S2 S3        the disks of the three storage servers
     primary/                PostgreSQL's data folder
     crm/                    the CRM's erasure ledger, which must be outside of the database
@@ -39,6 +40,7 @@ from threefold.kernel.errors import BadInput
 from threefold.setup.home_folder import HomeFolder
 
 SUPERUSER = "postgres"
+SUPERUSER_FILE = "superuser"
 REPLICATION_USER = "threefold"
 CRM_USER = "crm"  # also the name of its database
 
@@ -175,3 +177,12 @@ class Home(HomeFolder):
                 file = self.settings.path(Path(given.removeprefix("file:")))
                 variables[f"THREEFOLD_STORAGE_{part}_FILE"] = str(file.absolute())
         return variables
+
+
+def admin_option(folder: Path) -> str:
+    """Return the option --admin for a hint, with the superuser that `threefold init` has found."""
+    try:
+        name = (folder / SUPERUSER_FILE).read_text(encoding="utf-8").strip()
+    except (OSError, ValueError):
+        name = ""
+    return f"--admin {shlex.quote(name or SUPERUSER)}"

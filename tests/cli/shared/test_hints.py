@@ -21,6 +21,7 @@ from threefold.cli.records import view as records_view
 from threefold.cli.shared.invocation import for_shell, invocation, use_settings
 from threefold.kernel.hints import Shell, as_typed, commands_in
 from threefold.kernel.user_shell import program_for_sudo
+from threefold.setup.home import SUPERUSER_FILE, admin_option
 
 _SUDO = Shell(sudo="sudo ", is_root=False, settings="--config F", folder="dr", system="dr")
 # Runs each argument as a command line of the user nobody, who may be unable to read Python's modules.
@@ -91,6 +92,12 @@ def test_the_command_that_applies_an_undo_has_sudo(monkeypatch) -> None:
     monkeypatch.setattr("threefold.cli.shared.invocation.calling_shell", lambda _: _SUDO)
     with invocation(for_person=True):
         assert records_view._command(["undo", "7"], "--apply").text == "  sudo threefold records undo 7 --apply"
+
+
+def test_a_hint_names_the_superuser_that_init_has_found(tmp_path: Path) -> None:
+    assert admin_option(tmp_path) == "--admin postgres"
+    (tmp_path / SUPERUSER_FILE).write_text("db admin\n")
+    assert admin_option(tmp_path) == "--admin 'db admin'"
 
 
 def test_each_command_gets_the_settings_in_the_form_that_it_takes() -> None:

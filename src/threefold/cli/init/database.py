@@ -35,13 +35,14 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.words import together
 from threefold.postgres import hosts
 from threefold.setup.create import checked_passphrase, refuse_unless_new, store_ports
-from threefold.setup.home import REPLICATION_USER
+from threefold.setup.home import REPLICATION_USER, SUPERUSER, SUPERUSER_FILE
 from threefold.setup.init_database.files import FileChoice, Part, name_from
 from threefold.setup.init_database.folder import Choices, creating_folder
 from threefold.setup.init_database.login import Login, login_of
 from threefold.setup.init_database.outlook import outlook_of
 from threefold.setup.init_database.stores import Bucket, Disk, stores_of
 from threefold.setup.init_database.trial import Trial, run_trial
+from threefold.setup.settings_change import store_secret
 from threefold.setup.unattended import Unattended, completed
 from threefold.workflows.disaster.recovery_sheet import (
     IN_COMPOSE_HOWTO,
@@ -80,6 +81,8 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     settings = load(folder / "threefold.toml")
     tried, on_fault = tried_choices(folder / "threefold.toml", unattended, given.output)
     server = asyncio.run(facts_of_primary(login.reader)) if login.reader else None
+    if server and server.superuser != SUPERUSER:
+        store_secret(folder / "threefold.toml", SUPERUSER_FILE, server.superuser)
     sheet = write_sheet(settings, server or ServerFacts(), SystemClock().now())
 
     warnings = [*_warnings(choices), *store_warnings(settings, trial, outlook)]

@@ -25,7 +25,7 @@ from threefold.service.system_services import is_of_plain_init, system_services
 from threefold.service.system_settings import SystemSettings, read_folder
 from threefold.service.take_over import up_runs
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.setup.home import Home
+from threefold.setup.home import Home, admin_option
 from threefold.setup.known_systems import note_in_use
 from threefold.supervisor.file_agents import NONE, agent_names, local_agents
 from threefold.supervisor.shutdown import servers
@@ -149,4 +149,5 @@ def _next_command(home: Home, given: InstallOptions) -> str:
     with suppress(ThreefoldError):
         if execute(configured_primary(home).waits_for_us(), given.output):
             return status
-    return f"threefold up {shlex.quote(str(home.folder))} --admin postgres    # commits do not wait for the stores yet"
+    command = f"threefold up {shlex.quote(str(home.folder))} {admin_option(home.folder)}"
+    return f"{command}    # commits do not wait for the stores yet"

@@ -28,7 +28,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import Home
+from threefold.setup.home import Home, admin_option
 from threefold.setup.primary_steps import release_refusal, released_names
 from threefold.supervisor.processes import accepts_connections
 from threefold.workflows.guard_process import guard_pid
@@ -136,7 +136,8 @@ async def _unprotected(home: Home, primary: ExistingPrimary) -> list[str]:
         manager, has_slot = await primary.manager(), await primary.has_slot(slot)
     drop = escape(drop_slot(manager, slot)) if manager else f"threefold down {folder} --release --drop-slot"
     role = guard_files(home.settings).role() if primary.dsn == configured_primary(home).dsn else None
-    again = f"To protect them again:  threefold up {folder}{'' if manager else ' --admin postgres'}"
+    admin = "" if manager else f" {escape(admin_option(home.folder))}"
+    again = f"To protect them again:  threefold up {folder}{admin}"
     return [
         "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
         _NOT_PRODUCTION.get(role, again),

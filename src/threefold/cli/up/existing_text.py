@@ -18,7 +18,7 @@ from threefold.kernel.sql_text import identifier
 from threefold.postgres.hosts import has_several
 from threefold.setup import slot_limit
 from threefold.setup.existing_primary import Access, ExistingPrimary
-from threefold.setup.home import Home
+from threefold.setup.home import Home, admin_option
 from threefold.setup.primary_steps import Rights, role_statements, setting_statements
 from threefold.supervisor.schedule import shown
 
@@ -67,7 +67,7 @@ def not_prepared(home: Home, primary: ExistingPrimary, access: Access, *, applie
         return Refused(
             f"the primary is not prepared: {problem}", hint=f"add {advice.admit(access.manager, access.lines)}"
         )
-    steps = [f"to apply what it needs:  threefold up {_folder(home)} --admin postgres"]
+    steps = [f"to apply what it needs:  threefold up {_folder(home)} {admin_option(home.folder)}"]
     if statements := role_statements(primary.role, primary.database, access.rights or Rights()):
         steps += ["Or run as a superuser, in psql on the database postgres:"]
         steps += [f"  {statement}" for statement in statements]
@@ -107,7 +107,7 @@ def _recovery(home: Home, primary: ExistingPrimary) -> list[str]:
         *([f"     {home.key_export}"] if home.lacks_key_file else []),
         f"     threefold recover --config {config} --into DATA_DIR --start --port {primary.port} --production",
         "  2. If the address has changed, set [system] dsn. Stop this command, then:",
-        f"     threefold up {_folder(home)} --admin postgres",
+        f"     threefold up {_folder(home)} {admin_option(home.folder)}",
     ]
 
 
@@ -135,7 +135,7 @@ def running(home: Home, last: LastStep, *, waits: bool, as_services: bool) -> It
     elif last.statements:
         yield "[bold yellow]One step is left.[/] To make commits wait for Threefold, run as a superuser:"
         yield from (f"  {escape(statement)}" for statement in last.statements)
-        yield f"Or stop this command, then:  threefold up {quoted(home.folder)} --admin postgres"
+        yield f"Or stop this command, then:  threefold up {quoted(home.folder)} {escape(admin_option(home.folder))}"
     limit = home.settings.system.max_wait
     how_long = "" if limit is None else f" for about {words.duration(limit.total_seconds())}"
     state = "[bold]Threefold is running as services.[/]" if as_services else "[bold]Threefold is running.[/]"

@@ -13,7 +13,7 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import Access, ExistingPrimary
 from threefold.setup.from_stores.successor import ROLE_PASSWORD, change_dsn, is_recovered
-from threefold.setup.home import REPLICATION_USER, Home
+from threefold.setup.home import REPLICATION_USER, Home, admin_option
 
 _OTHER_ROLES = (REPLICATION_USER, f"{REPLICATION_USER}_dr")
 
@@ -37,7 +37,7 @@ async def first_login(
     if administrator is None:
         raise Refused(
             f"the role {primary.role} cannot log in: its password is not in the stores ({access.error.message})",
-            hint=f"to set a new one: threefold up {folder} --admin postgres",
+            hint=f"to set a new one: threefold up {folder} {admin_option(home.folder)}",
         )
     for role in dict.fromkeys((primary.role, *_OTHER_ROLES)):
         if await administrator.renew_password(ExistingPrimary(make_conninfo(primary.dsn, user=role))):

@@ -27,7 +27,7 @@ from threefold.setup.from_stores.members import Member
 from threefold.setup.from_stores.reading import Reading
 from threefold.setup.from_stores.review import Held, review, whole_table
 from threefold.setup.from_stores.successor import MARK, MARK_TEXT
-from threefold.setup.home import REPLICATION_USER
+from threefold.setup.home import REPLICATION_USER, SUPERUSER, SUPERUSER_FILE
 from threefold.workflows.serving.settings_keeper import OWN_SECRETS
 
 _PASSWORD: Final = f"secrets/{REPLICATION_USER}.password"
@@ -61,6 +61,8 @@ def draft_of(
     own = {name: value for name, value in stored.own_secrets.items() if name in OWN_SECRETS}
     files = {_PASSWORD: secrets.token_urlsafe(24)} | {f"secrets/{name}": value for name, value in own.items()}
     files["keys/master.key"] = keyfile.encode(reading.keyring).strip()
+    if stored.superuser not in {"", SUPERUSER}:
+        files[SUPERUSER_FILE] = stored.superuser
     disks = [each for each in members if each.is_usable and each.given and each.given.store.folder]
     owns_primary = bool(own) and len(disks) == sum(each.is_usable for each in members) >= QUORUM
     rest = copy.deepcopy({name: each for name, each in stored.tables.items() if name not in {"keys", "store"}})
