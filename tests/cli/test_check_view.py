@@ -34,3 +34,12 @@ def test_paths_stay_whole_and_a_shared_remedy_is_printed_once(capsys, monkeypatc
     monkeypatch.setenv("COLUMNS", "80")
     Output().report({}, *finding_lines(essential(FINDINGS, has_second_site=False)))
     assert_plain(capsys.readouterr().out, whole=[PATH, "check the address of the store"])
+
+
+def test_a_passed_check_stays_if_it_allows_a_loss_or_has_not_looked():
+    limits = [
+        Finding("files-after-row/shop/storage", Severity.OK, "it writes a file after its row"),
+        Finding("files-path/docs", Severity.OK, "not checked here: the agent last ran on app1"),
+        Finding("synchronous-commit", Severity.OK, "remote_write: commits wait only while ..."),
+    ]
+    assert essential(limits, has_second_site=False) == limits

@@ -48,10 +48,10 @@ def stopped(limit_s):
 def printed(capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
 
-    def show(status, notes=(), *, snapshots=1, folder=None):
+    def show(status, notes=(), *, snapshots=1, folder=None, points=None):
         watcher = Watcher("watching", "", [], WatchState(""))
         outlook = Outlook(SimpleNamespace(total=90), None, DEFAULT_RATES, (), None, False)
-        whole = SystemStatus(status, points_with(snapshots), watcher, outlook if snapshots else None)
+        whole = SystemStatus(status, points or points_with(snapshots), watcher, outlook if snapshots else None)
         if not any(each.answers for each in status.stores):
             whole = SystemStatus(status, Unavailable("too few stores answer"), watcher)
         Output().report({}, *summary.protection_lines(status, folder), *summary.other_lines(whole, notes))
@@ -123,3 +123,43 @@ def test_nothing_is_promised_without_a_snapshot_or_against_the_stores_doubt(prin
     assert "No recovery is possible" in printed(status_of(), snapshots=0)
     text = printed(status_of(), [Doubt("the guard ...").because("work went on since noon")] * 2)
     assert (text.count("since noon"), NO_LOSS in text) == (1, False)
+
+
+def test_nothing_is_promised_if_the_snapshots_cannot_be_listed(printed):
+    assert "would lose is unknown" in printed(status_of(), points=Unavailable("no list in time"))
+
+
+def test_the_stores_doubt_reaches_up_which_keeps_no_notes(printed):
+    points = points_with(1)
+    points.extent = SimpleNamespace(end=1, notes=[Doubt("...").because("work went on since noon")])
+    assert "may lose changes: work went on" in printed(status_of(), points=points)
+
+
+def test_a_spool_is_named_and_its_commits_do_not_wait(printed):
+    text = printed(status_of(seen=LeaderSeen("spooling", "", 1.0), silent=("S1", "S2")))
+    assert all(each in text for each in ("own disk", "may lose all that was saved"))
+    assert "commits wait" not in text
+
+
+def test_local_stores_limit_the_promise(printed):
+    local = Finding("stores-at-site", Severity.WARNING, "all three stores are on this machine")
+    assert "this machine, and would be lost with it." in printed(status_of(), summary.site_notes(local))
+    assert not summary.site_notes(replace(local, severity=Severity.NOTE))
+
+
+@pytest.mark.parametrize(
+    ("fault", "severity", "words"),
+    [
+        ("data-lost/database", Severity.CRITICAL, "earlier moments"),
+        ("data-lost/database", Severity.WARNING, NO_LOSS),
+        ("drill-failed", Severity.WARNING, "may fail"),
+        ("damaged-pages", Severity.WARNING, "could lose the rows on damaged pages"),
+    ],
+)
+def test_the_loss_and_the_time_agree_with_known_damage(printed, fault, severity, words):
+    status = status_of()
+    core = Core(status.commits, status.leader_seen, status.stores)
+    health = judge(core, Surroundings(faults=[Finding(fault, severity, "something is damaged")]))
+    text = printed(replace(status, assessment=health.whole))
+    assert words in text
+    assert ("would take" in text) == (severity is Severity.WARNING)

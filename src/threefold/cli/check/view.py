@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -23,7 +24,8 @@ _MARKS: Final = {
     Severity.UNKNOWN: "[yellow]?[/]",
     Severity.CRITICAL: "[bold red]✗[/]",
 }
-_LIMITS: Final = ("accepted: ", "not stored")  # how a passed check begins that names what is not protected
+# Searched in "ID: CAUSE" of a passed check: it names what is not protected, or what it has not examined.
+_LIMIT: Final = re.compile(r"^files-after-row/|: (accepted: |not stored|not checked|remote_write: )")
 _NOT_TO_ACCEPT: Final = frozenset({"accept", "standby-absent", "log-unchecked"})
 _TO_ACCEPT: Final = "To accept a warning, add its id to `accept` in [system]:"
 _PLAIN_SUBJECTS: Final = {
@@ -39,7 +41,7 @@ def essential(findings: Sequence[Finding], *, has_second_site: bool) -> list[Fin
     """Select the faults and limits, the gravest first, without those that only repeat a cause."""
     shown: list[Finding] = []
     for each in gravest_first(findings):
-        has_passed = each.severity is Severity.OK and not each.cause.startswith(_LIMITS)
+        has_passed = each.severity is Severity.OK and not _LIMIT.search(f"{each.id}: {each.cause}")
         is_unused = each.subject in OF_A_SWITCH and not has_second_site and each.severity is Severity.WARNING
         if not (has_passed or is_unused or _follows(each, shown)):
             shown.append(each)

@@ -24,6 +24,7 @@ from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free
+from threefold.workflows.checks.site_stores import site_finding
 from threefold.workflows.status.all_systems import read_systems
 from threefold.workflows.status.collector import open_for_status, read_protection, read_status
 
@@ -43,7 +44,7 @@ def status(given: StatusOptions) -> None:
 
 async def _status(given: StatusOptions) -> None:
     settings, output = given.settings, given.output
-    notes: list[str] = []
+    notes = summary.site_notes(site_finding(settings))
     note = output.note if output.shows_details else notes.append
     remedies = [] if output.shows_details else credential_remedies(settings)
     for warning in [] if output.shows_details else settings.warnings():  # with details, reading the settings has warned

@@ -29,7 +29,7 @@ from threefold.kernel.words import moment, sentence
 from threefold.operations.recovery_time.outlook import Outlook
 from threefold.operations.recovery_time.words import about
 from threefold.operations.status import wording
-from threefold.operations.status.possible_loss import loss_sentence
+from threefold.operations.status.possible_loss import loss_sentence, recovery_would_fail
 from threefold.operations.status.recovery_outlook import long_log, unsized_sets
 from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
 from threefold.operations.status.wording import Line, Tone
@@ -78,12 +78,13 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
     if status.standing.reasons:
         return []
     origins = {event.origin for event in events_of(status.assessment.reasons)}
-    doubts = list(dict.fromkeys(each.reason or each for each in notes if isinstance(each, Doubt)))
-    lines: list[RenderableType] = [escape(plain(loss_sentence(whole, doubts))), *_time_lines(whole.outlook)]
+    lines: list[RenderableType] = [escape(plain(loss_sentence(whole, _doubts(whole, notes))))]
+    lines += [] if recovery_would_fail(status) else _time_lines(whole.outlook)
     lines += gap_lines(status, plain)
     lines += [escape(plain(each)) for each in dict.fromkeys(notes) if not _is_said(each, status)]
     if Origin.STORES in origins and isinstance(whole.points, ThreefoldError):
-        return lines  # the rest is unknown for the same cause
+        sites = sites_lines(status.sites) if status.sites.active else []
+        return [*lines, *sites, *view.mass_change_lines(whole.watcher)]  # the rest is unknown for the same cause
     lines += view.markup(_snapshot_lines(whole, with_routine=with_routine))
     if with_routine and status.drills and status.assessment.holds:
         lines += view.markup(wording.drill_lines(status.drills))
@@ -94,6 +95,18 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
         faults = [each for each in wording.watcher_lines(whole.watcher) if each.tone is not Tone.GOOD]
         lines += [] if is_starting else view.markup(faults)
     return lines
+
+
+def site_notes(at_site: Finding | None) -> list[str]:
+    """Limit the sentence about the loss, if the loss of the site would take two stores with it."""
+    return [sentence(f"{at_site.cause}, and would be lost with it")] if at_site and at_site.is_fault else []
+
+
+def _doubts(whole: SystemStatus, notes: Sequence[str]) -> list[str]:
+    """List the stores' own reasons why commits may be missing, also for a caller that has kept no notes."""
+    extent = None if isinstance(whole.points, ThreefoldError) else whole.points.extent
+    every = [*notes, *(extent.notes if extent else ())]
+    return list(dict.fromkeys(each.reason or each for each in every if isinstance(each, Doubt)))
 
 
 def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
@@ -108,6 +121,8 @@ def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
 
 def _cause(event: Event, assessment: Assessment) -> str:
     """Say what has happened, and that commits wait unless the headline's alarm does."""
+    if spool := next((each for each in event.findings if each.kind == "spool"), None):
+        return plain(spool.text)  # the finding about the stores says that commits wait, which they do not
     has_alarm = assessment.nobody_can_save or assessment.goes_on
     if not has_alarm and any(each.text.startswith(WAIT) for each in event.findings):
         return WAIT + what_happened(event).removeprefix(WAIT)
@@ -128,9 +143,11 @@ def _hint(remedy: str) -> list[str]:
 
 def _own_faults(event: Event) -> Iterator[Finding]:
     """Yield the findings of an event that its cause does not fully explain."""
+    spools = any(each.kind == "spool" for each in event.findings)
     for each in event.consequences:
+        waits_despite_spool = spools and each.kind == "commit-wait"
         is_other_agent = event.origin is Origin.AGENT and each.kind == event.cause.kind
-        if event.origin is None or each.kind in _ALWAYS_SHOWN or is_other_agent:
+        if event.origin is None or each.kind in _ALWAYS_SHOWN or is_other_agent or waits_despite_spool:
             yield each
 
 
