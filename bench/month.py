@@ -90,7 +90,7 @@ async def run_month(
         midnight = _CLOCK.now().timestamp() + min(day_s, 30)
         environment = {"PYTHONPATH": str(base / "site"), short_days.VARIABLE: f"{midnight} {day_s}"}
         output = _Output(lambda: int((_CLOCK.now().timestamp() - midnight) // day_s) + 1)
-        up = await _threefold(["up", str(home.folder), "--admin", "postgres"], output.add, environment)
+        up = await _threefold(["up", str(home.folder), "--admin", "postgres", "--verbose"], output.add, environment)
         samples, commits = list[Sample](), Counter[str]()
         try:
             await wait_until_ready(lambda: output.is_running, up, "it ran", within=_START_TIMEOUT_S)
