@@ -132,6 +132,9 @@ def test_an_authority_that_only_this_machine_trusts_is_printed(tmp_path: Path, m
         subprocess.check_output(["sh", "-c", command], cwd=tmp_path)
         assert (tmp_path / file).read_bytes() == certificate
         assert f"ca_file={file}" in page
+    monkeypatch.setenv("THREEFOLD_IMAGE", "1")
+    page = html.unescape(_page(_settings(tmp_path, {"endpoint": "https://nas.invalid"})))
+    assert all(each in page for each in ("ca_file=/own.pem", '--volume "$PWD/own.pem:/own.pem"'))
 
 
 def test_the_account_at_azure_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

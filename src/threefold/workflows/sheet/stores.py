@@ -16,6 +16,7 @@ from threefold.engine.recover.machine.needs import Need
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.words import together
 from threefold.workflows.sheet.authorities import BEGIN, MAX_PRINTED, own_authorities, read_certificates
+from threefold.workflows.sheet.machine import in_image
 from threefold.workflows.sheet.page import SheetStore
 
 _OWN_FILE: Final = "own.pem"
@@ -75,10 +76,13 @@ def certificate_needs(settings: Settings) -> list[Need]:
             uncertain.append(store.name)
     needs = [_certificate_need(text, stores) for text, stores in users.items()]
     if uncertain and (own := own_authorities()):
+        path = f"/{_OWN_FILE}" if in_image() else _OWN_FILE
         what = (
             f"Only if step 3 rejects the certificate of {' or '.join(uncertain)}: the old machine's own certificate "
-            f"authority, as {_OWN_FILE}, with `&ca_file={_OWN_FILE}` at the end of that store's address"
+            f"authority, as {_OWN_FILE}, with `&ca_file={path}` at the end of that store's address"
         )
+        if in_image():
+            what += f', and `--volume "$PWD{path}:{path}"` after `run`'
         needs.append(_typed(what, own, [_OWN_FILE]))
     return needs
 
