@@ -453,7 +453,7 @@ class ExistingPrimarySteps:
         installs = self._given.service and systemd_runs() and not services
         missing = [item for item in setup if not (item.key == "reboot" and installs)]
         self._findings.show_rest(status.protection if status else None, setup)
-        self._output.report(facts, "", *state, "", *end, *missing_lines(missing))
+        self._output.report(facts, "", *state, text.undo_line(self._home), *end, *missing_lines(missing))
         return setup
 
 

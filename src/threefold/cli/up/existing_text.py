@@ -111,11 +111,15 @@ def _recovery(home: Home, primary: ExistingPrimary) -> list[str]:
     ]
 
 
+def undo_line(home: Home) -> str:
+    """Say that mistakes can be undone, and what to have at hand for that."""
+    login = "" if home.settings.records.dsn else ", with the application's database login"
+    return f"The console can undo a mistake{login}."
+
+
 def details(home: Home, due: Mapping[str, datetime]) -> Iterator[str]:
     """Yield what --verbose adds to the report: the way to undo a mistake, and the schedule."""
     yield f"To undo a mistake: threefold records changes --config {quoted(home.config)}"
-    if not home.settings.records.dsn:
-        yield "An undo asks for the application's database login."
     if due:
         yield "Next runs:"
         yield from (f"  {name:<9} {shown(time)}{', if one is due' * (name == 'drill')}" for name, time in due.items())
