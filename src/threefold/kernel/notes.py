@@ -6,6 +6,7 @@ Each is a text like any other note. JSON, the log and a receiver that does not k
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any, Self
 
 
@@ -25,6 +26,12 @@ class Doubt(InResult):
     """A note that a recovery may lack commits. ``reason`` says why in a user's words, as a clause."""
 
     reason = ""
+    start: tuple[int, datetime] | None = None
+
+    def since(self, position: int, at: datetime) -> Self:
+        """Set the position in the WAL and the time before which nothing is in doubt, and return the note."""
+        self.start = (position, at)
+        return self
 
     def because(self, reason: str) -> Self:
         """Set the reason, and return the note."""

@@ -160,7 +160,7 @@ async def _check_refusals(here: Site, deps: FenceDeps, seen: Replica) -> None:
         await fence_for(replace(deps, site="elsewhere"), seen)
     with pytest.raises(Unavailable, match="an old process runs"):
         await fence_for(replace(deps, gate=held_back), seen)
-    spool = degraded.Declaration(epoch, 1, seen.replayed, "noon", "dr1", 0)
+    spool = degraded.Declaration(epoch, 1, seen.replayed, "2026-11-24T12:00:00+00:00", "dr1", 0)
     await _declare(deps, spool)
     with pytest.raises(Unavailable, match="on the disk of dr1"):
         await fence_for(deps, seen)

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.plain_output import lapses
+from threefold.cli.recover.result import earlier_run_lines
 from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.point.doubts import single_store_note
 from threefold.engine.recover.point.protected_server import LeaderReport
@@ -83,3 +84,15 @@ def test_a_copy_is_silent_only_if_all_commits_waited() -> None:
 
 def test_the_newest_history_lacks_the_commits_of_the_others() -> None:
     assert "only another history has" in _verdict(WAITS, history=Mock()).loss
+
+
+@pytest.mark.parametrize(("target", "start", "warns"), [(COMMIT, 2000, False), (COMMIT, 500, True), (IDLE, 2000, True)])
+def test_unprotected_work_after_the_chosen_moment_is_no_warning(target: datetime, start: int, warns: bool) -> None:
+    period = Declaration(1, 1, Lsn(start), IDLE.isoformat(), "db1", 0, name=f"{PERIODS}a").sentence
+    assert _verdict(WAITS, period, target=Time(target)).is_warning == warns
+
+
+def test_a_continued_recovery_repeats_the_warnings_of_the_earlier_run() -> None:
+    lines = earlier_run_lines({"index_warnings": ["duplicates in users_pkey"], "verdict": {"loss": "None is lost."}})
+    assert lines == ["[yellow]Warning:[/] duplicates in users_pkey", "", "None is lost."]
+    assert "threefold list" in earlier_run_lines({})[-1]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -17,6 +18,7 @@ from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.words import duration, size
 from threefold.postgres.server.postmaster import postmaster_of
 
+_NO_VERDICT = {"loss": "`threefold list` shows whether the stores can lack the last commits."}
 _PHASES = {
     "plan": "find the recovery point",
     "compare": "compare the old files",
@@ -122,6 +124,12 @@ def loss_lines(verdict: Verdict) -> list[str]:
     """Return the paragraph that says whether commits are lost."""
     label = "[yellow]Warning:[/] " if verdict.is_warning else ""
     return ["", label + escape(verdict.loss)] if verdict.loss else []
+
+
+def earlier_run_lines(marker: Mapping[str, Any]) -> list[str]:
+    """Return the faulty indexes and the loss that an interrupted run has recorded, and may not have printed."""
+    warnings = [f"[yellow]Warning:[/] {escape(each)}" for each in marker.get("index_warnings", ())]
+    return [*warnings, *loss_lines(Verdict(**marker.get("verdict", _NO_VERDICT)))]
 
 
 def successor_line(done: RecoveryResult, *, is_named: bool) -> str:

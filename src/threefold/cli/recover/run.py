@@ -26,7 +26,7 @@ from threefold.cli.recover.histories import check_history, recover_chosen
 from threefold.cli.recover.later import check_later, continuing_command
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
-from threefold.cli.recover.result import database_lines, details, facts, loss_lines, successor_line
+from threefold.cli.recover.result import database_lines, details, earlier_run_lines, facts, loss_lines, successor_line
 from threefold.cli.recover.superuser import reading_superuser
 from threefold.cli.shared.terminal import Terminal
 from threefold.engine.files.hold import on_lines
@@ -36,7 +36,6 @@ from threefold.engine.recover.machine.clusters import debian_clusters
 from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.point.kept_history import has_history
-from threefold.engine.recover.point.verdict import Verdict
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.kernel.clock import SystemClock
@@ -52,7 +51,6 @@ _UNCONFIRMED = (
     "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "
     "incomplete one; that commit was never confirmed by the stores"
 )
-_NO_VERDICT = {"loss": "`threefold list` shows whether the stores can lack the last commits."}
 
 
 def _check_only(given: RecoverOptions) -> None:
@@ -309,7 +307,7 @@ async def _restore_remaining(
     For an unused and outdated recovery, this raises Refused instead: the result would invite the user to work with it.
     """
     folder = wanted.data_dir.absolute()
-    earlier = Verdict(**(read_marker(folder) or {}).get("verdict", _NO_VERDICT))  # that run may not have printed it
+    earlier = earlier_run_lines(read_marker(folder) or {})
     async with (
         files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
         reading_superuser(parts, given.from_store) as superuser,
@@ -334,7 +332,7 @@ async def _restore_remaining(
 
 
 def _files_report(
-    given: RecoverOptions, folder: Path, earlier: Verdict, superuser: Callable[[], str], files: FilesOutcome
+    given: RecoverOptions, folder: Path, earlier: list[str], superuser: Callable[[], str], files: FilesOutcome
 ) -> Report:
     boot = present_boot(given, folder) if given.production else None
     steps = [*boot.steps(), *protection_steps(given.settings, given.config, files, superuser())] if boot else []
@@ -350,7 +348,7 @@ def _files_report(
             f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
             *(boot.statements() if boot else []),
             *files.lines(),
-            *loss_lines(earlier),
+            *earlier,
             *["Skip what you have done since the earlier run; `threefold status` shows the protection."] * bool(steps),
             *map(on_lines, steps),
         ],

@@ -160,7 +160,8 @@ async def _recover(
     verdict = verdict_of(
         plan, stop, search.report, progress_log.notes, has_limit=search.has_limit, is_copy=connections.isolated
     )
-    destination.mark({**marker_record(plan), **replayed, **finished, **pending, "verdict": asdict(verdict)})
+    outcome = {"verdict": asdict(verdict), "index_warnings": indexes.warnings() if indexes and pending else []}
+    destination.mark({**marker_record(plan), **replayed, **finished, **pending, **outcome})
     return RecoveryResult(
         snapshot=plan.snapshot.id,
         target=str(target),

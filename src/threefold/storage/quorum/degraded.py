@@ -56,6 +56,10 @@ class Declaration:
     @property
     def sentence(self) -> str:
         """Return the warning that tells the operator which changes may be missing, and why."""
+        return self._doubt().since(self.start, datetime.fromisoformat(self.at))
+
+    def _doubt(self) -> Doubt:
+        """Word the warning for a guard's period, or for a spool."""
         if self.name.startswith(PERIODS):
             return Doubt(
                 f"commits that returned since {self.moment} may be missing, or lack their files: the guard on "

@@ -38,7 +38,8 @@ def verdict_of(
     """
     wants_newest = isinstance(plan.target, Latest) and not plan.is_earlier_history
     last = stop.last_commit or plan.snapshot.stopped
-    reasons = list(dict.fromkeys(each.reason for each in notes if isinstance(each, Doubt)))
+    doubts = (each for each in notes if isinstance(each, Doubt) and not _begins_after_target(each, plan, stop))
+    reasons = list(dict.fromkeys(each.reason for each in doubts))
     if wants_newest and report and not is_copy:
         reasons += _reported_reasons(report, plan)
     if isinstance(plan.target, Time) and not (reasons or stop.notes):  # a note can say that the replay ends earlier
@@ -57,6 +58,19 @@ def verdict_of(
     if plan.history:
         return Verdict(moment, f"The commits that only another history has are left out. {_if_worked_on(moment)}")
     return Verdict(moment, _without_known_loss(report, moment, has_limit=has_limit, is_copy=is_copy))
+
+
+def _begins_after_target(doubt: Doubt, plan: Plan, stop: StopPoint) -> bool:
+    """Decide whether a doubt concerns only work after the chosen moment.
+
+    Both the position and the time must show it: positions repeat on other timelines, and the commits of an unprotected
+    period can have waited since before its time.
+    """
+    if doubt.start is None or isinstance(plan.target, Latest):
+        return False
+    position, began = doubt.start
+    moment = plan.target.at if isinstance(plan.target, Time) else stop.last_commit or plan.snapshot.stopped
+    return max(stop.end, stop.quiet_until) <= position and moment < began
 
 
 def _reported_reasons(report: LeaderReport, plan: Plan) -> list[str]:

@@ -126,8 +126,12 @@ class IndexRebuild:
                 f"{plural(len(names), 'index', 'indexes')} of database {database} rebuilt for this machine (REINDEX)"
                 for database, names in self.rebuilt.items()
             ),
-            *(f"{each}; {_EFFECTS[each.kind]}" for each in self.faults),
+            *self.warnings(),
         ]
+
+    def warnings(self) -> list[str]:
+        """Describe each fault with its effect."""
+        return [f"{each}; {_EFFECTS[each.kind]}" for each in self.faults]
 
     async def _inspect(self) -> dict[str, dict[int, Collation]]:
         """Read from the catalogs what each database needs, and return the collations of each usable one, by OID.
