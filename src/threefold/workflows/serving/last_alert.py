@@ -19,7 +19,8 @@ from threefold.engine.health.commit_wait import PrimaryState
 from threefold.engine.protect.primary_watch import PrimaryLink
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.planned import STOP_MARK, handed_over, is_powering_off, is_stop_planned
+from threefold.kernel.planned import handed_over, is_powering_off, is_stop_planned
+from threefold.kernel.stop_mark import STOP_MARK
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.store_access import StoreAccess
