@@ -104,7 +104,8 @@ class _Site:
         Thread(target=hook.serve_forever, daemon=True).start()
         self._stack.callback(hook.shutdown)
         protected = ("--database", self._dsn, "--files", f"uploads={self._uploads}", "--port", self._own_port)
-        watched = ("--max-wait", "30s", "--alert-webhook", f"http://127.0.0.1:{hook.server_port}/")
+        # The guard must not stand in on a busy machine: the disaster would then lose commits.
+        watched = ("--max-wait", "10m", "--alert-webhook", f"http://127.0.0.1:{hook.server_port}/")
         self._threefold("init", self._home, *protected, *watched, *self._access)
 
     def up(self) -> None:
@@ -133,11 +134,11 @@ class _Site:
         link = json.loads(self.run("console", "--link", "--json").splitlines()[-1])["operator_link"]
         httpx.get(link, follow_redirects=True, timeout=_TIMEOUT_S, trust_env=False).raise_for_status()
 
-    def content(self) -> object:
-        """Return checksums of the rows and the files."""
-        rows = "SELECT md5(data) FROM scans UNION ALL SELECT text FROM notes"
-        files = {each.name: sha256(each.read_bytes()).digest() for each in self._uploads.iterdir()}
-        return self._sql(f"SELECT md5(string_agg(md5, '' ORDER BY md5)) FROM ({rows}) sums"), files
+    def content(self) -> set[tuple[str, object]]:
+        """Return the name and the checksum of each table and file."""
+        query = "SELECT count(*) || ' ' || sum(hashtext(whole::text)) FROM {} whole"
+        tables = {(name, self._sql(query.format(name))) for name in ("notes", "scans")}
+        return tables | {(each.name, sha256(each.read_bytes()).hexdigest()) for each in self._uploads.iterdir()}
 
     def lose_machine(self) -> None:
         self._small.cut_power()
@@ -214,8 +215,8 @@ def _steps(site: _Site, megabytes: int, rest_s: float) -> Iterator[tuple[str, Ca
     saved = site.content()
     site.lose_machine()
     yield "recover", site.recover
-    if site.content() != saved:
-        raise RuntimeError("the recovered rows or files differ")
+    if different := site.content() ^ saved:
+        raise RuntimeError(f"the recovered rows or files differ: {list(different)[:10]}")
     yield "up again", site.up
 
 
