@@ -23,9 +23,10 @@ from threefold.cli.shared.existing_database import active_primary, configured_pr
 from threefold.cli.shared.find_settings import NAME, system_files
 from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.user_shell import SYSTEM_PATH
 from threefold.kernel.variables_file import read_variables
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.service.account import SYSTEM_PATH, find_account
+from threefold.service.account import find_account
 from threefold.service.package_use import other_units, package_processes, package_units
 from threefold.service.roles import Role
 from threefold.service.unit_folder import InstalledUnit
