@@ -145,7 +145,7 @@ def test_services_move_from_pip_and_removal_waits_for_their_release(net: Network
     here.enter(f"{init}; {up}")
     with crm.uploading():
         _follow_hints(here, here.enter(install))
-        assert here.root("grep -rl /opt/threefold /etc/systemd || pgrep -af 'opt/[t]hreefold' || true") == ""
+        assert here.root("grep -rl 'opt/[t]hreefold' /etc/systemd || pgrep -af 'opt/[t]hreefold' || true") == ""
         here.root("rm -r /opt/threefold; apt-get remove -y python3.11-minimal")
         here.wait_until_protected()
 

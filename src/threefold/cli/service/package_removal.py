@@ -11,6 +11,7 @@ import os
 import shlex
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import StrEnum
@@ -88,7 +89,8 @@ def _wait_obstacle(config: Path, answer: str) -> Refused | None:
         hint = f"release them first, on the primary:\n  {_RELEASE_BY_SQL}"
     if answer == Answer.WAITS:
         return Refused(f"the commits of {name} wait for Threefold", hint=hint)
-    return Refused(f"the commits of {name} may wait for Threefold:\n  {answer}", hint=hint)
+    reason = "\n  ".join(textwrap.wrap(answer, 78, break_long_words=False, break_on_hyphens=False))
+    return Refused(f"the commits of {name} may wait for Threefold:\n  {reason}", hint=hint)
 
 
 def _ask_as(user: str, config: Path) -> str:
