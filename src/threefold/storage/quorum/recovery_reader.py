@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
@@ -34,6 +35,7 @@ from threefold.storage.quorum.read_procedure import read_log, read_part
 from threefold.storage.quorum.slot_view import Keep, Scope
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, Format, StoreStatuses, read_store_statuses
 from threefold.storage.quorum.timelines import open_history
+from threefold.storage.stores.read_turns import taking_turns
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore
 
@@ -137,11 +139,12 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     - ``cache`` has the settled entries of earlier reads, which are not read again.
     - ``checks_end`` is as in `read_log`. It does not apply to a single store, whose log may end early.
     - With ``one_copy``, each entry crosses a full line only once. It is then in the tail, although it may be settled.
-    - ``keeps`` saves memory, for a few more round trips. With HEADER, the extent has positions, but gives no WAL.
+    - ``keeps`` saves memory and threads, and takes longer. With HEADER, the extent has positions, but gives no WAL.
 
     Raises NotFound only if there is no log or no such part, Damaged if the log cannot be read, BadInput for a wrong
     master key, Unavailable if too few stores answer, Refused if the stores have different logs.
     """
+    pace = nullcontext if keeps is None else taking_turns
     keeps = keeps or _kept_with_wal(cache)
     driver = Driver(stores, clock, one_copy=one_copy, lean=keeps is not Keep.ALL)
     decisive = min(QUORUM, len(stores))
@@ -162,7 +165,8 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
             scope = replace(scope, settled=cache.entries(incarnations, clock.monotonic()))
         try:
             reading = read_log(scope, checks_end=checks_end and decisive == QUORUM and part is None)
-            found = await driver.run(reading, timeout_s=timeout_s)
+            with pace():
+                found = await driver.run(reading, timeout_s=timeout_s)
             if found is not None and part is not None and part != part_of(found.timeline):
                 found = await driver.run(read_part(scope, part), timeout_s=timeout_s)
                 if found is None:
