@@ -6,7 +6,7 @@ import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -17,6 +17,9 @@ from typing import Final
 from threefold.kernel.cgroups import cgroup_folders
 
 _SAMPLE_INTERVAL_S: Final = 0.2
+_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+# For each highest byte of an entry of pagemap: 1 if the page is present (bit 63), and shared or of a file (bit 61).
+_IS_SHARED: Final = bytes(byte & 0xA0 == 0xA0 for byte in range(256))
 
 
 class NoCgroupError(Exception):
@@ -27,13 +30,15 @@ class NoCgroupError(Exception):
 class Peaks:
     """The highest values of a period, in MB.
 
-    ``threefold`` and ``total``, which includes PostgreSQL, are proportional set sizes. These are lower while processes
-    elsewhere map the same libraries. ``private`` and ``by_process`` are Threefold's anonymous pages, which are not.
+    ``threefold`` and ``total``, which includes PostgreSQL, count each resident page once. Unlike proportional set
+    sizes, they do not fall while processes elsewhere map the same libraries. ``private`` and ``by_process`` are
+    Threefold's anonymous pages.
     """
 
     threefold: int = 0
     total: int = 0
     private: int = 0
+    without_files: int = 0  # of ``total``
     by_process: Counter[str] = field(default_factory=Counter)
 
 
@@ -95,18 +100,37 @@ class SmallMachine:
         return set(map(int, (self._folder / "cgroup.procs").read_text().split()))
 
     def _sample(self, peaks: Peaks) -> None:
-        proportional, private = Counter[str](), Counter[str]()
+        private, names, without_files = Counter[str](), dict[int, str](), 0
         for pid in self._pids():
             with suppress(OSError, ValueError):  # it has ended
-                name = _name_of(pid)
+                names[pid] = _name_of(pid)
                 words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
-                proportional[name] += int(words[words.index("Pss:") + 1])
-                private[name] += int(words[words.index("Anonymous:") + 1])
+                private[names[pid]] += int(words[words.index("Pss_Anon:") + 1])
+                without_files += sum(int(words[words.index(line) + 1]) for line in ("Pss_Anon:", "Pss_Shmem:"))
+        # Counting the shared pages is slow, so it is done only at a new peak of the others.
+        if _mb(without_files) > peaks.without_files:
+            peaks.without_files = _mb(without_files)
+            peaks.total = max(peaks.total, _mb(private.total() + _shared_kib(names)))
         del private[""]
-        peaks.total = max(peaks.total, _mb(proportional.total()))
-        peaks.threefold = max(peaks.threefold, _mb(proportional.total() - proportional[""]))
+        if _mb(private.total()) > peaks.private:
+            peaks.threefold = max(peaks.threefold, _mb(private.total() + _shared_kib(filter(names.get, names))))
         peaks.private = max(peaks.private, _mb(private.total()))
         peaks.by_process |= Counter({name: _mb(kib) for name, kib in private.items()})
+
+
+def _shared_kib(pids: Iterable[int]) -> int:
+    """Return the size of the pages of files and of shared memory that at least one of the processes has resident."""
+    pages: dict[tuple[str, str], int] = {}  # for each file, a number with one byte for each page
+    for pid in pids:
+        with suppress(OSError), Path(f"/proc/{pid}/pagemap").open("rb") as pagemap:
+            for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+                addresses, _, offset, device, inode, *_ = line.split()
+                if inode == "0":
+                    continue
+                first, end, skipped = (int(each, 16) // _PAGE_BYTES for each in (*addresses.split("-"), offset))
+                flags = os.pread(pagemap.fileno(), 8 * (end - first), 8 * first)[7::8].translate(_IS_SHARED)
+                pages[device, inode] = pages.get((device, inode), 0) | int.from_bytes(flags, "little") << 8 * skipped
+    return sum(each.bit_count() for each in pages.values()) * _PAGE_BYTES // 1024
 
 
 def _parent_group() -> tuple[int, Path]:
