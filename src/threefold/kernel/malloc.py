@@ -31,6 +31,8 @@ from threading import Event, Thread
 from time import process_time
 from typing import Final
 
+from threefold.kernel.library_pages import release_library_pages
+
 _LIBC: Final = ctypes.CDLL(None) if sys.platform == "linux" else None
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -84,28 +86,33 @@ def _watch_for_quiet() -> None:
 
     def watch() -> None:
         """Compare the processor time before and after each interval, until the process ends."""
-        collected_at = _resident_bytes()
+        collected_at, quiet_intervals = _private_bytes(), 0
         while True:
             before_s = process_time()
             Event().wait(_QUIET_INTERVAL_S)
             if process_time() - before_s > _QUIET_CORE_SHARE * _QUIET_INTERVAL_S:
                 continue
             return_free_pages()
-            collected_at = min(collected_at, _resident_bytes())
-            if _resident_bytes() > collected_at + _GROWTH_BYTES:
+            quiet_intervals += 1
+            if quiet_intervals.bit_count() == 1:  # ever more rarely: the work of a start has no definite end
+                release_library_pages()
+            collected_at = min(collected_at, _private_bytes())
+            if _private_bytes() > collected_at + _GROWTH_BYTES:
                 gc.collect()  # a failed request leaves a cycle with its body, and a quiet process rarely collects
                 return_free_pages()
-                collected_at = _resident_bytes()
+                release_library_pages()
+                collected_at = _private_bytes()
 
     Thread(target=watch, name="free pages", daemon=True).start()
 
 
-def _resident_bytes() -> int:
-    """Return the resident memory of this process, or 0 if that is unknown."""
+def _private_bytes() -> int:
+    """Return the resident memory of this process without mapped files, or 0 if that is unknown."""
     try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        _, resident, shared, *_ = map(int, Path("/proc/self/statm").read_bytes().split())
     except OSError:
         return 0
+    return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
 
 
 def _mallopt(parameter: int, value: int) -> None:

@@ -15,7 +15,6 @@ import re
 import subprocess
 from datetime import UTC, datetime
 from functools import cache
-from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
@@ -99,6 +98,8 @@ def _git(*arguments: str) -> str:
 
 def _source_digest() -> str:
     """Hash the source files, also those of the CRM, into eight digits, which identify a build without a commit."""
+    from hashlib import sha256  # noqa: PLC0415 - it loads OpenSSL, which the resident `up` does not need
+
     digest = sha256()
     for path in sorted(_PACKAGE.parent.glob(f"{_PACKAGE.name}*/**/*")):
         if path.is_file() and path.suffix not in {".pyc", ".so"}:

@@ -28,7 +28,7 @@ LIMITS = {
     "down.run": 150,
     "drill.run": 550,
     "eject.run": 400,
-    "failback.run": 600,
+    "failback.run": 625,
     "failover.run": 600,
     "files.agent": 450,
     "guard.run": 150,
