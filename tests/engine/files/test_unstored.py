@@ -55,6 +55,7 @@ def _settings(folder: Path) -> Any:
     return SimpleNamespace(
         folder=folder, store=[store], keys=SimpleNamespace(master="file:keys/master.key"),
         system=SimpleNamespace(name="shop"), path=folder.joinpath, secret=lambda _: KEY,
+        secret_bytes=lambda _: KEY.encode(),
     )  # fmt: skip
 
 

@@ -50,7 +50,7 @@ async def test_a_base_backup_that_needs_earlier_wal_does_not_count(
 
 
 async def test_a_snapshot_that_needs_earlier_wal_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def extent(*_: object) -> Any:
+    async def extent(*_: object, **__: object) -> Any:
         return SimpleNamespace(start=Lsn(51))
 
     monkeypatch.setattr(needed_log, "read_extent", extent)
