@@ -118,6 +118,7 @@ def test_the_readme_a_reboot_an_upgrade_and_the_sheet(net: Network) -> None:
     print(f"the longest commits: {sorted(crm.commit_s)[-5:]}")
 
     by_readme = [install, "sudo apt install postgresql-15", "sudo pg_dropcluster --stop 15 main", *recovery]
+    by_readme.append("""sudo -iu postgres psql -c "ALTER SYSTEM SET listen_addresses = '*'" """)  # for the ledger
     by_sheet = commands_of_sheet(sheet)
     for role, folder in (("sheet", "/root/dr"), ("readme", "/home/alice/dr")):
         new = BareMachine(net, role)
