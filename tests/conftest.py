@@ -74,6 +74,9 @@ def _has_room() -> bool:
 
 
 # The tests create and remove thousands of data folders, which is slow on a disk. Child processes inherit the setting.
+# readline exports the width 80 to child processes, whose messages would then be wrapped.
+os.environ["COLUMNS"] = ""
+
 if "TMPDIR" not in os.environ and _has_room():
     os.environ["TMPDIR"] = tempfile.tempdir = _IN_MEMORY
 

@@ -64,9 +64,7 @@ def test_colours_take_no_room():
     assert wrap(line, 80) == line
 
 
-@pytest.mark.parametrize(
-    "say", [Output.note, Output.warn, lambda to, text: to.error(BadInput(text)), lambda to, text: to.report({}, text)]
-)
+@pytest.mark.parametrize("say", [Output.note, Output.warn, lambda to, text: to.report({}, text)])
 def test_messages_are_wrapped_only_if_the_width_is_known(say, capsys, monkeypatch):
     monkeypatch.delenv("COLUMNS", raising=False)
     say(Output(), SENTENCE)
@@ -74,6 +72,16 @@ def test_messages_are_wrapped_only_if_the_width_is_known(say, capsys, monkeypatc
     monkeypatch.setenv("COLUMNS", "80")
     say(Output(), SENTENCE)
     assert_plain("".join(capsys.readouterr()), whole=[PATH])
+
+
+def test_an_error_is_one_line_in_a_pipe_and_wrapped_on_a_terminal(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    Output().error(BadInput(SENTENCE, hint=SENTENCE))
+    assert capsys.readouterr().err == f"error: {SENTENCE}\nhint: {SENTENCE}\n"
+    monkeypatch.setenv("TERM", "dumb")
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    Output().error(BadInput(SENTENCE))
+    assert_plain(capsys.readouterr().err, whole=[PATH])
 
 
 @pytest.mark.parametrize(("options", "is_shown"), [({}, False), ({"verbose": True}, True), ({"as_json": True}, True)])

@@ -156,6 +156,9 @@ class Output:
         if self.as_log:
             log_event(error.message, level="error", hint=hint, kind=error.kind, exit_code=error.exit_code)
             return
+        if not sys.stderr.isatty():  # a script or a parent process reads whole lines, whatever COLUMNS says
+            sys.stderr.write(f"error: {error.message}\n" + (f"hint: {hint}\n" if hint else ""))
+            return
         from threefold.cli.shared.terminal import print_plain
 
         print_plain(error.message, "error:", "bold red")
