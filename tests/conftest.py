@@ -73,10 +73,10 @@ def _has_room() -> bool:
     return min(shutil.disk_usage(_IN_MEMORY).free, psutil.virtual_memory().available) >= _ROOM
 
 
-# The tests create and remove thousands of data folders, which is slow on a disk. Child processes inherit the setting.
 # readline exports the width 80 to child processes, whose messages would then be wrapped.
 os.environ["COLUMNS"] = ""
 
+# The tests create and remove thousands of data folders, which is slow on a disk. Child processes inherit the setting.
 if "TMPDIR" not in os.environ and _has_room():
     os.environ["TMPDIR"] = tempfile.tempdir = _IN_MEMORY
 
