@@ -27,7 +27,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
     @asynccontextmanager
     async def parts(*_: Any) -> Any:
-        yield SimpleNamespace(stores={}, keyring=None, clock=None, binaries=None)
+        yield SimpleNamespace(stores={}, keyring=None, clock=None, binaries=None, settings=None)
 
     async def recover(request: Any, **_: Any) -> None:
         passed["request"] = request
@@ -37,6 +37,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.setattr(KeyOptions, "open", parts)
     monkeypatch.setattr(command, "recover_now", recover)
     monkeypatch.setattr(command, "system_id", lambda _parts: "test")
+    monkeypatch.setattr("threefold.cli.recover.superuser.is_folder_of_up", lambda _settings: False)
     return passed
 
 

@@ -118,3 +118,9 @@ def test_every_line_is_in_the_log_and_is_printed_on_request(up, tmp_path, monkey
     monkeypatch.setenv("THREEFOLD_LOG", "text")
     up.log("streaming")
     assert "streaming" in up.said()
+
+
+def test_a_slow_start_and_a_known_warning_with_another_command_are_no_news(up):
+    up.log("waiting", level="warning", reason="no DRaaS server protects this primary")
+    up.log("a risky setting. To change it: sudo threefold init dr", level="warning")
+    assert up.said() == ""

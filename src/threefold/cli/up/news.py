@@ -19,7 +19,10 @@ _FIELD: Final = re.compile(r""" (\w+)=('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|\S*)"
 _SUBJECTS: Final = ("store", "set", "to", "key", "file")
 _REASONS: Final = ("what", "reason", "why", "error", "changes")
 # `up` says these itself, in its steps and in its report.
-_OF_THE_START: Final = ("commits do not wait for the stores yet", "this primary is not protected")
+_OF_THE_START: Final = re.compile(
+    r"\] (commits do not wait for the stores yet|this primary is not protected)( \w+=|$)"
+    r"|\] waiting .*no DRaaS server protects this primary"
+)
 # Each server reports an outage in its own way. Once the protection has worked, a state event names the cause instead.
 _OF_AN_OUTAGE: Final = re.compile(
     r"\[warning\] (waiting|trying again|beginning the next epoch)"
@@ -59,8 +62,8 @@ class News:
         ends_process = "exit_code" in fields  # the supervisor reports that
         if record["level"] in {"debug", "info"} or ends_process:
             return None
-        is_said_otherwise = _OF_AN_OUTAGE.search(line) if self._has_worked else event in _OF_THE_START
-        return None if is_said_otherwise else self._once(event, fields, now)
+        said_otherwise = _OF_AN_OUTAGE if self._has_worked else _OF_THE_START
+        return None if said_otherwise.search(line) else self._once(event, fields, now)
 
     def _change_of_state(self, event: str, fields: dict[str, str]) -> Message | None:
         """Word a state event. That the protection works is news only after an outage."""
@@ -90,10 +93,16 @@ class News:
         if hint := fields.get("hint") or fields.get("command"):
             text += f"\nhint: {hint}"
         self._said_at = {said: at for said, at in self._said_at.items() if now - at < _REPEAT_AFTER_S}
-        if event in self.known or text in self._said_at:
+        is_known = _first_sentence(event) in map(_first_sentence, self.known)
+        if is_known or text in self._said_at:
             return None
         self._said_at[text] = now
         return Message(plain(text))
+
+
+def _first_sentence(warning: str) -> str:
+    """Cut off the remedy of a warning, whose command differs between a log and a terminal."""
+    return warning.partition(". ")[0]
 
 
 def _fields(text: str) -> dict[str, str]:
