@@ -27,6 +27,7 @@ from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.engine.health import applications
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.setup.home import SUPERUSER_FILE
 from threefold.setup.init_database import samples, trial
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
@@ -193,7 +194,10 @@ def test_django_gets_a_query_from_its_rows_and_the_administrator_is_not_stored(
     assert conninfo_to_dict(settings.system.dsn)["user"] == "threefold"
     assert len(settings.secret(settings.system.password or "")) > 30
     assert PASSWORD.encode() not in _everything_in(settings.folder)
-    Path(result["sheet"]).unlink()  # it names the server's first superuser, for `up --admin`
+    # Only these two name the server's first superuser, for `up --admin`.
+    assert (settings.folder / SUPERUSER_FILE).read_text().strip() == "admin"
+    (settings.folder / SUPERUSER_FILE).unlink()
+    Path(result["sheet"]).unlink()
     assert b"admin" not in _everything_in(settings.folder)
 
 
