@@ -15,6 +15,7 @@ SERVERS: Final = frozenset(
     {
         "protect",
         "guard",
+        "files run",
         "standby",
         "sentinel",
         "storage serve",
