@@ -16,7 +16,7 @@ WAL, and `majority.py` says why two of three stores are enough. The other module
 - Output: `words.py`, `json_value.py`, `sql_text.py`, `progress.py` and `metrics.py`. `hints.py` and `user_shell.py`
   complete the commands in messages.
 - The process: `event_loop.py`, `tasks.py`, `threads.py`, `start_order.py` and `restart_policy.py` run its work.
-  `cores.py`, `memory.py`, `cgroups.py`, `malloc.py`, `library_pages.py`, `lean_import.py`, `open_files.py`,
+  `cores.py`, `memory.py`, `cgroups.py`, `malloc.py`, `lean_import.py`, `open_files.py`,
   `run_queue.py` and `machine_id.py` concern its machine.
 - Versions: `version.py` is that of this build, `features.py` lists the formats that earlier builds lack, and
   `postgres_versions.py` the supported versions of PostgreSQL.

@@ -31,8 +31,6 @@ from threading import Event, Thread
 from time import process_time
 from typing import Final
 
-from threefold.kernel.library_pages import release_library_pages
-
 _LIBC: Final = ctypes.CDLL(None) if sys.platform == "linux" else None
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -86,21 +84,17 @@ def _watch_for_quiet() -> None:
 
     def watch() -> None:
         """Compare the processor time before and after each interval, until the process ends."""
-        collected_at, quiet_intervals = _private_bytes(), 0
+        collected_at = _private_bytes()
         while True:
             before_s = process_time()
             Event().wait(_QUIET_INTERVAL_S)
             if process_time() - before_s > _QUIET_CORE_SHARE * _QUIET_INTERVAL_S:
                 continue
             return_free_pages()
-            quiet_intervals += 1
-            if quiet_intervals.bit_count() == 1:  # ever more rarely: the work of a start has no definite end
-                release_library_pages()
             collected_at = min(collected_at, _private_bytes())
             if _private_bytes() > collected_at + _GROWTH_BYTES:
                 gc.collect()  # a failed request leaves a cycle with its body, and a quiet process rarely collects
                 return_free_pages()
-                release_library_pages()
                 collected_at = _private_bytes()
 
     Thread(target=watch, name="free pages", daemon=True).start()

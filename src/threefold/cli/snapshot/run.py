@@ -34,7 +34,6 @@ from threefold.engine.snapshot.server_record import record_server
 from threefold.engine.snapshot.settled import until_settled
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
-from threefold.kernel.library_pages import release_library_pages
 from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import duration, size
@@ -75,7 +74,6 @@ async def _take(given: SnapshotOptions, pin: Callable[[Components, str], Awaitab
     rate = limits.rate if given.rate is None else snapshot_rate(given.rate)
     read_rate = limits.read_rate if given.read_rate is None else snapshot_rate(given.read_rate)
     async with given.open("snapshot") as parts:
-        release_library_pages()
         leader = await _leader(parts)
         active_site = await active_site_reader(parts)()
         if active_site.primary is None:
