@@ -53,6 +53,27 @@ def test_nobody_can_save_is_said_only_when_it_was_measured(found: Commits, leade
     assert not whole(found, leader).nobody_can_save
 
 
+@pytest.mark.parametrize(("state", "age_s"), [("spooling", 1), ("spooling", 60), ("streaming", 1), ("streaming", 60)])
+def test_with_a_spool_failed_stores_do_not_mean_that_commits_wait(state: str, age_s: float) -> None:
+    failed = tuple(replace(each, answers=False, wrote_s=60) for each in STORES)
+    found = whole(commits("ANY 1 (threefold)", SERVER), LeaderSeen(state, "", age_s), failed, has_spool=True)
+    assert not [each.text for each in found.reasons if "commits wait" in each.text]
+    assert (found.holds, found.nobody_can_save, found.way_out) == (False, False, "")
+
+
+@pytest.mark.parametrize(
+    ("leader", "waiting_s"),
+    [
+        (LeaderSeen("waiting-for-stores", "", 1), 0),
+        (LeaderSeen("spooling", "", 1, ended="has ended"), 0),
+        (LeaderSeen("spooling", "", 60), 8),
+    ],
+)
+def test_a_spool_hides_no_real_wait(leader: LeaderSeen, waiting_s: float) -> None:
+    found = replace(commits("ANY 1 (threefold)", SERVER), waiting_s=waiting_s)
+    assert whole(found, leader, has_spool=True).nobody_can_save
+
+
 def test_the_primary_shows_a_wait_that_no_store_can_explain() -> None:
     silent = tuple(replace(each, answers=False) for each in STORES)
     streaming = commits("ANY 1 (threefold)", SERVER)

@@ -122,7 +122,7 @@ def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
 def _cause(event: Event, assessment: Assessment) -> str:
     """Say what has happened, and that commits wait unless the headline's alarm does."""
     if spool := next((each for each in event.findings if each.kind == "spool"), None):
-        return plain(spool.text)  # the finding about the stores says that commits wait, which they do not
+        return plain(spool.text)
     has_alarm = assessment.nobody_can_save or assessment.goes_on
     if not has_alarm and any(each.text.startswith(WAIT) for each in event.findings):
         return WAIT + what_happened(event).removeprefix(WAIT)

@@ -67,6 +67,7 @@ class Setup:
 
     ``limit_s`` is [system] max_wait, and None for "forever". ``protect`` and ``files`` are the commands that start the
     DRaaS server and the files agent; "" means their own verbs. ``go_on`` is "" if the settings exclude a guard.
+    ``has_spool`` says that [failover] without_quorum is "spool".
     """
 
     limit_s: float | None = None
@@ -75,6 +76,7 @@ class Setup:
     guard: str = "threefold guard"
     go_on: str = "threefold guard --now"
     release: str = "threefold down --release"
+    has_spool: bool = False
 
     @property
     def way_out(self) -> str:
@@ -142,7 +144,8 @@ def judge(core: Core, around: Surroundings) -> Health:
     core = replace(
         core, commits=without_busy_agents(core.commits, around.files), stores=without_planned_lag(core.stores, line)
     )
-    commits = _with_full_stores(_of_commits(core, [each for each in of_line if each.is_fault]), around.faults)
+    commits = _of_commits(core, [each for each in of_line if each.is_fault], around.setup)
+    commits = _with_full_stores(commits, around.faults)
     findings = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
     of_files = [fault for each in around.files for fault in each.faults.values() if fault.severity is Severity.WARNING]
     accepted = tuple(each for each in (*findings, *of_files) if each.is_fault and accepts(around.accept, each))
@@ -225,7 +228,7 @@ def _lacking(assessment: Assessment, left_out: Sequence[LeftOut]) -> Assessment:
     return replace(result, protected=False) if any(each.kind == LEFT_OUT for each in result.reasons) else result
 
 
-def _of_commits(core: Core, full_line: Sequence[Finding]) -> Assessment:
+def _of_commits(core: Core, full_line: Sequence[Finding], setup: Setup) -> Assessment:
     """Assess the path of a commit alone, and report commits that wait although no other reason explains it."""
     if core.only is not None:
         return Assessment(state_of([core.only]), False, (core.only,))
@@ -236,6 +239,7 @@ def _of_commits(core: Core, full_line: Sequence[Finding]) -> Assessment:
         snapshots=core.snapshots,
         snapshot_pending=core.snapshot_pending,
         upgrade=core.upgrade,
+        has_spool=setup.has_spool,
     )
     if not any(each.id == "stores" and each.severity is Severity.CRITICAL for each in found.reasons):
         found = _with(found, full_line)
@@ -286,7 +290,8 @@ def _only_stores_confirm(core: Core) -> bool:
 
     That is so if the primary has answered, and neither it, a guard nor a spool confirms commits without the stores.
     """
-    problems, spools = core.commits.problems, core.leader is not None and core.leader.state == "spooling"
+    problems, leader = core.commits.problems, core.leader
+    spools = leader is not None and leader.lives and leader.state == "spooling"
     return problems is not None and not spools and not any(effect_of(each) is Effect.UNCONFIRMED for each in problems)
 
 

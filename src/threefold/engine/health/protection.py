@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Final
 
 from threefold.engine.health.agent_links import AgentLink
-from threefold.engine.health.commit_wait import Effect, effect_of
+from threefold.engine.health.commit_wait import WAIT, Effect, effect_of
 from threefold.engine.health.line import LineReport
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.store_writes import STALE_S
@@ -24,6 +24,7 @@ from threefold.storage.quorum.constants import QUORUM, STORES
 LEADER_SILENT_S: Final = 10.0
 _DAY_S: Final = 86400.0
 _EPOCH_BEGINS_S: Final = 5.0
+_UNTIL_ONE_RUNS: Final = ": commits wait until one runs"
 _VOTING: Final = frozenset({"voting", "behind"})
 
 
@@ -146,15 +147,18 @@ def assess(
     snapshots: int | None = None,
     snapshot_pending: bool = False,
     upgrade: str = "",
+    has_spool: bool = False,
 ) -> Assessment:
     """Decide whether the database is protected, from what was seen of the primary, the leader and the stores.
 
     ``leader`` is None if no store has a beacon. ``snapshots`` is their number, or None if it is unknown.
     ``snapshot_pending`` means that the newest part of the log has no snapshot yet (beacon.py). ``upgrade`` is a text
-    that says that an upgrade of PostgreSQL is in progress, or "".
+    that says that an upgrade of PostgreSQL is in progress, or "". ``has_spool``: the settings allow a spool.
     """
     begins = leader is not None and leader.begins_epoch
     found = [*_of_commits(commits, begins=begins), *_of_leader(leader, stores, commits), *_of_stores(leader, stores)]
+    if _may_spool(leader, has_spool=has_spool):
+        found = [_without_wait(each) if each.id in {"stores", "leader"} else each for each in found]
     if fence := _of_fence(leader):  # the hint to start a DRaaS server would mislead
         found = [fence, *(each for each in found if each.remedy != "threefold protect" and fence.text not in each.text)]
     if snapshot_pending:
@@ -190,6 +194,21 @@ def state_of(findings: Iterable[Finding]) -> Protection:
     """Return the state that the gravest of the findings gives to a system."""
     states = (_STATES[each.severity] for each in findings if each.is_fault)
     return min(states, key=GRAVEST.index, default=Protection.PROTECTED)
+
+
+def _may_spool(leader: LeaderSeen | None, *, has_spool: bool) -> bool:
+    """Decide whether commits may return through the spool, so that only the primary can show that they wait.
+
+    An idle leader has not begun its spool, and one that reaches no store cannot report that it has.
+    """
+    if leader is None or leader.ended:
+        return False
+    return leader.state == "spooling" or (has_spool and leader.state == "streaming")
+
+
+def _without_wait(reason: Finding) -> Finding:
+    """Remove from a reason the conclusion that commits wait."""
+    return replace(reason, cause=reason.cause.removeprefix(WAIT).removesuffix(_UNTIL_ONE_RUNS))
 
 
 def _of_fence(leader: LeaderSeen | None) -> Finding | None:
@@ -230,7 +249,7 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
         else:
             yield Finding("leader", Severity.UNKNOWN, "unknown whether a DRaaS server runs: too few stores answer")
         return
-    waiting = ": commits wait until one runs" if _commits_need_leader(commits) else ""
+    waiting = _UNTIL_ONE_RUNS if _commits_need_leader(commits) else ""
     if leader.ended:
         text = f"the DRaaS server {leader.ended}{waiting}"
         yield Finding("leader", Severity.CRITICAL, text, "threefold protect", since_s=leader.age_s)

@@ -28,6 +28,7 @@ def setup_of(settings: Settings) -> Setup:
         release=f"threefold down {quote(str(folder))} --release"
         if has_home
         else "on the primary: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
+        has_spool=settings.failover.without_quorum == "spool",
     )
 
 
