@@ -181,8 +181,13 @@ class Home(HomeFolder):
 
 def admin_option(folder: Path) -> str:
     """Return the option --admin for a hint, with the superuser that `threefold init` has found."""
+    return f"--admin {shlex.quote(superuser_of(folder))}"
+
+
+def superuser_of(folder: Path) -> str:
+    """Return the name of the superuser of a folder's database."""
     try:
         name = (folder / SUPERUSER_FILE).read_text(encoding="utf-8").strip()
     except (OSError, ValueError):
         name = ""
-    return f"--admin {shlex.quote(name or SUPERUSER)}"
+    return name or SUPERUSER

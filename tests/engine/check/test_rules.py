@@ -1,11 +1,13 @@
 """The preflight of a primary: correct settings pass, and each problem has a remedy."""
 
 import re
+import shlex
 from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 
+from threefold.cli.shared.wrapping import wrap
 from threefold.engine.check.rules import judge
 from threefold.engine.health.commit_rules import our_ack_is_required, parse_standby_names
 from threefold.engine.health.primary_facts import DatabaseFacts, Facts, Override, StandbyFacts
@@ -95,6 +97,20 @@ def test_wrong_settings_are_reported_with_a_remedy(setting: str, value: str, lev
     (finding,) = bad(with_settings(**{setting: value}))
     assert (finding.subject, finding.severity) == (setting, level)
     assert setting in finding.remedy or "pg_checksums" in finding.remedy
+
+
+@pytest.mark.parametrize(
+    ("version", "folder", "programs"),
+    [
+        ("18.6 (Debian 18.6-1)", "/var/lib/postgresql/18/main", "/usr/lib/postgresql/18/bin/"),
+        ("18.6", "/var/lib/pgsql/18/data", "/usr/pgsql-18/bin/"),
+        ("18.6", "/srv/our data", ""),
+    ],
+)
+def test_the_command_for_checksums_can_be_copied(version: str, folder: str, programs: str) -> None:
+    (finding,) = bad(with_settings(data_checksums="off", server_version=version, data_directory=folder))
+    _, command = wrap(f"  → {finding.remedy}", 80).replace("\\\n", "").splitlines()
+    assert shlex.split(command) == [f"{programs}pg_checksums", "--enable", "-D", folder]
 
 
 def test_the_remedy_sets_the_required_standby_names() -> None:

@@ -191,7 +191,7 @@ async def test_the_guard_is_restarted_by_up_and_outlives_it_until_the_release(pl
             await primary.sql("CREATE TABLE without_up ()")
             assert (await _threefold("down", home.folder))["guard"] == guard_pid(home.settings)
         finally:
-            left = await _threefold("down", home.folder, "--release", "--drop-slot", *ADMIN)
+            left = await _threefold("down", home.folder, "--release", "--drop-slot")  # as in the hints
         assert (left["stopped"], left["dropped_slot"], guard_pid(home.settings)) == (["guard"], True, None)
 
 

@@ -27,7 +27,7 @@ from threefold.service.sudo import as_root
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import Home
+from threefold.setup.home import Home, superuser_of
 from threefold.setup.known_systems import note_released
 from threefold.setup.primary_steps import released_names
 from threefold.workflows.guard_process import stop_guard
@@ -92,7 +92,7 @@ def _release(home: Home, primary: ExistingPrimary, given: DownOptions) -> tuple[
     """Take the wait back. Returns the JSON fields, and the administrator if one was needed."""
     if (names := execute(database.released_by_manager(primary), given.output)) is not None:
         return {"released": False, "synchronous_standby_names": names}, None
-    administrator = database.administrator(given.admin or "postgres", home, given.output)
+    administrator = database.administrator(given.admin or superuser_of(home.folder), home, given.output)
     before, after = execute(administrator.release(primary), given.output)
     if execute(_still_waits(primary), given.output):
         raise Refused(
@@ -136,7 +136,7 @@ def _clean_primary(
     output, slot = given.output, primary_of(home.settings).slot
     dropped = {}
     if given.drop_slot or given.drop_role:
-        administrator = administrator or database.administrator(given.admin or "postgres", home, output)
+        administrator = administrator or database.administrator(given.admin or superuser_of(home.folder), home, output)
         dropped["slot"] = given.drop_slot and execute(administrator.drop_slot(primary, slot), output)
     facts, lines = execute(database.after_stop(home, primary), output)  # it logs in with the role
     if administrator is not None and given.drop_role:

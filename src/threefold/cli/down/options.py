@@ -46,5 +46,8 @@ class DownOptions(Options, work="run:down"):
     ] = False
     admin: Annotated[
         str | None,
-        typer.Option(help="The superuser for --release, as for `threefold up`. Default: postgres.", metavar="LOGIN"),
+        typer.Option(
+            help="The superuser for --release, as for `threefold up`. Default: the one that `init` found.",
+            metavar="LOGIN",
+        ),
     ] = None

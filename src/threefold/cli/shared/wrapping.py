@@ -16,7 +16,7 @@ _PROSE_WORD: Final = re.compile(rf"""(?:`[^`]*`|(?<!\w)'[^']{{0,60}}'(?!\w)|"[^"
 _COMMAND_WORD: Final = re.compile(r"""(?:'[^']*'|"[^"]*"|\$\([^)]*\)|\\.|\S)+""")
 _PROGRAMS: Final = (
     "sudo|threefold|systemctl|journalctl|patronictl|kubectl|docker|psql|pg_ctl|pg_ctlcluster|apt|apt-get|dnf|pip|"
-    "chmod|chown|setfacl|mkdir|sysctl|export|ssh-keyscan|localedef"
+    "chmod|chown|setfacl|mkdir|sysctl|export|ssh-keyscan|localedef|pg_checksums"
 )
 _SHELL: Final = rf"(?:(?:\S*/)?(?:{_PROGRAMS}) (?!is |and |has |does )|[A-Z_]+=\S|[a-z_/][\w/.-]* -[A-Za-z] )"
 _SQL: Final = r"(?:ALTER|SELECT|CREATE|GRANT|REVOKE|DROP|REINDEX) "

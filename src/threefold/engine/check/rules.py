@@ -16,6 +16,8 @@ be ``remote_write``, because the write position may then be ahead of the settled
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
 
@@ -290,12 +292,18 @@ def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
 # --- data safety on the primary, and WAL kept for the replication slot ---
 
 
-_CHECKSUMS = {
-    None: '-- shell, as postgres, with the server stopped: pg_checksums --enable -D "$PGDATA"',
-    Tool.PATRONI: "-- shell, as postgres, on each node in turn, while it is a stopped replica: "
-    'pg_checksums --enable -D "$PGDATA"',
-    Tool.CLOUDNATIVEPG: "-- only a new Cluster can have them: spec.bootstrap.initdb.dataChecksums",
-}
+def _checksums_remedy(facts: Facts) -> str:
+    """Say how to enable data checksums. The packages of Debian and yum.postgresql.org keep the program off the PATH."""
+    tool = facts.manager.tool if facts.manager else None
+    if tool is Tool.CLOUDNATIVEPG:
+        return "-- only a new Cluster can have them: spec.bootstrap.initdb.dataChecksums"
+    folder, programs = facts.settings.get("data_directory", ""), ""
+    if re.search(r"\((Debian|Ubuntu) ", facts.settings["server_version"]):
+        programs = f"/usr/lib/postgresql/{facts.major}/bin/"
+    elif folder.startswith(f"/var/lib/pgsql/{facts.major}/"):
+        programs = f"/usr/pgsql-{facts.major}/bin/"
+    when = "on each node in turn, while it is a stopped replica" if tool else "with the server stopped"
+    return f"-- shell, as postgres, {when}: {programs}pg_checksums --enable -D {shlex.quote(folder or 'DATA_FOLDER')}"
 
 
 def _safety_of_pages(facts: Facts) -> Iterator[Finding]:
@@ -313,7 +321,7 @@ def _safety_of_pages(facts: Facts) -> Iterator[Finding]:
         "data_checksums",
         "data_checksums is on",
         "off",
-        _CHECKSUMS[facts.manager.tool if facts.manager else None],
+        _checksums_remedy(facts),
         warning="damage on the primary's disk is copied into snapshots unnoticed",
     )
 

@@ -27,7 +27,7 @@ def session_findings(facts: Facts) -> Iterator[Finding]:
             "grant-in-dumps",
             Severity.WARNING,
             f"the right of {facts.role} to read the access rules is granted in {names}",
-            f"-- `threefold up --admin postgres` moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n"
+            f"-- `threefold up` with --admin moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n"
             f"-- and in {names}:\n{revoke_rules(facts.role)}",
             "only a superuser can restore a dump of it without errors",
             subject="dumps",

@@ -20,6 +20,7 @@ STARTED_SQL = "(extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000
 SETTINGS = (
     "archive_mode",
     "data_checksums",
+    "data_directory",
     "fsync",
     "full_page_writes",
     "idle_replication_slot_timeout",

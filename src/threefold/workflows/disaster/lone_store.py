@@ -24,7 +24,7 @@ _NEW_LOG: Final = """\
 begin a new log, because one store cannot fill the others:
   threefold down {folder} --release --drop-slot --drop-role
   threefold init NEW_DIR --database DSN --store URL --store URL --store URL
-  threefold up NEW_DIR --admin postgres
+  threefold up NEW_DIR --admin SUPERUSER
 Give each URL a new prefix. See {page}"""
 
 
