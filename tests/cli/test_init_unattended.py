@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from unittest.mock import Mock, call
 
 import pytest
 from typer.testing import CliRunner
@@ -15,8 +16,10 @@ from tests.support.ports import free_port
 from threefold.assembly.bootstrap.alerts import connection_tests
 from threefold.assembly.settings.sections import load
 from threefold.assembly.settings.storable import storable_tables
+from threefold.cli.alerts import apply
 from threefold.cli.main import make_app
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.service.roles import Role
 from threefold.setup.settings_change import set_receivers
 from threefold.setup.unattended import Unattended
 
@@ -76,18 +79,45 @@ def test_a_receiver_and_a_heartbeat_are_added_later(tmp_path: Path, monkeypatch)
     config = tmp_path / "dr/threefold.toml"
     with pytest.raises(BadInput, match="invalid --phone: Telegram needs"):
         alerts(config, "set", "--phone", "tgram://1:a")
-    with push_server() as server:
+    with push_server() as server, webhook() as monitor:
         server.refusals = 1
         with pytest.raises(Unavailable, match="the settings are saved"):
             alerts(config, "set", "--webhook", server.gotify)
-        assert "would tell nobody" in alerts(config, "set", "--heartbeat", server.url)
+        said = alerts(config, "set", "--heartbeat", monitor.url)
+        assert_plain(said, whole=["a test call was accepted", "would tell nobody", "not in use yet"])
+        assert monitor.heartbeats == 1
+        assert "not in use yet" in alerts(config, "set", "--heartbeat", monitor.url)
+        monitor.status = 404
+        with pytest.raises(Unavailable, match="the settings are saved"):
+            alerts(config, "set", "--heartbeat", monitor.url)
         assert "phone: accepted" in alerts(config, "test")
     settings = load(config)
-    assert (settings.secret(settings.alerts.heartbeat), settings.alerts.webhook) == (server.url, None)
+    assert (settings.secret(settings.alerts.heartbeat), settings.alerts.webhook) == (monitor.url, None)
     assert GOTIFY_TOKEN not in config.read_text()
     assert GOTIFY_TOKEN not in str(storable_tables(f'[alerts]\nphone = "{server.gotify}"', settings, ()))
     with pytest.raises(Unavailable, match="refused"):
         connection_tests(settings)["phone"]()
+
+
+@pytest.mark.parametrize(
+    ("role", "address", "code", "restarts", "words"),
+    [
+        (Role.PROTECT, "", 0, True, "use the change"),
+        (Role.PROTECT, "", 1, True, "not in use yet"),
+        (Role.PROTECT, "env:MONITOR", 0, False, "give the variable"),
+        (Role.UP, "", 0, False, "not in use yet"),
+    ],
+)
+def test_services_are_restarted_for_a_new_receiver(tmp_path, monkeypatch, role, address, code, restarts, words) -> None:
+    init(folder := tmp_path / "dr")
+    as_root = Mock(return_value=["sh", "-c", f"exit {code}"])
+    monkeypatch.setattr(apply, "as_root", as_root)
+    monkeypatch.setattr(apply, "running_services", lambda _: ["a unit"])
+    monkeypatch.setattr(apply, "units_of", lambda _: [Mock(role=role)])
+    with webhook() as monitor:
+        monkeypatch.setenv("MONITOR", monitor.url)
+        assert words in alerts(folder / "threefold.toml", "set", "--heartbeat", address or monitor.url)
+    assert as_root.call_args_list == [call(["service", "restart", str(folder), "--quiet"])] * restarts
 
 
 @pytest.mark.extra

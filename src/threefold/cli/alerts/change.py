@@ -1,13 +1,21 @@
-"""`threefold alerts set`: writes receivers and the heartbeat into the settings, and tests them."""
+"""`threefold alerts set`: writes receivers and the heartbeat into the settings, tests and applies them."""
 
 from __future__ import annotations
 
-from threefold.assembly.settings.sections import load
+from threefold.assembly.bootstrap.alerts import heartbeat_url
+from threefold.assembly.settings.sections import Settings, load
+from threefold.cli.alerts.apply import apply_receivers
 from threefold.cli.alerts.options import SetOptions
-from threefold.cli.init.alerts import heartbeat_line, receiver_facts, receiver_lines, try_receivers
-from threefold.cli.init.restart import restart_lines
+from threefold.cli.init.alerts import (
+    receiver_facts,
+    receiver_lines,
+    tried_heartbeat_lines,
+    try_receivers,
+)
 from threefold.cli.init.terminal import dialogue_of_process
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.cli.shared.common import execute
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.operations.monitoring.heartbeat import call_heartbeat
 from threefold.setup.settings_change import set_receivers
 from threefold.setup.unattended import Unattended, from_options, with_receivers
 
@@ -24,9 +32,9 @@ def set_alerts(given: SetOptions) -> None:
     settings = load(given.config)
     lines = list(receiver_lines(reasons))
     if chosen.heartbeat:
-        lines.append(heartbeat_line(settings))
-    if settings.alerts != before.alerts:  # a changed secret is read for each message
-        lines += restart_lines(settings, adds_alerts="alerts" not in before.model_fields_set)
+        reasons["heartbeat"] = execute(_try_heartbeat(settings), given.output)
+        lines += tried_heartbeat_lines(settings, reasons["heartbeat"])
+    lines += apply_receivers(before, settings, chosen, given.output)
     if has_receiver and not settings.alerts.faults:
         given.output.warn("faults is false in the settings: only mass changes are reported")
     given.output.report({"changed": list(chosen.alerts_keys())} | receiver_facts(reasons), *lines)
@@ -35,6 +43,15 @@ def set_alerts(given: SetOptions) -> None:
             "the settings are saved, but a receiver did not accept the test",
             hint="if its address is wrong, repeat: threefold alerts set",
         )
+
+
+async def _try_heartbeat(settings: Settings) -> str:
+    """Call the heartbeat once, because only a call reveals a mistyped path. Returns why that failed, or ""."""
+    try:
+        await call_heartbeat(heartbeat_url(settings) or "")
+    except ThreefoldError as error:
+        return error.message
+    return ""
 
 
 def _chosen(given: SetOptions) -> Unattended:

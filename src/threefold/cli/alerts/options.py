@@ -21,6 +21,8 @@ class SetOptions(SystemOptions, work="change:set_alerts"):
     Without options, it asks. Each receiver replaces the earlier one of its kind, and the others stay. Addresses are
     stored as secrets; env:NAME and file:PATH refer to one instead. Exit code 1 if a receiver does not accept the test.
 
+    A new heartbeat is called once. Running services are restarted, unless that would interrupt the application.
+
     [bold]ntfy:[/] https://ntfy.sh/TOPIC, or https://USER:PASSWORD@HOST/TOPIC
 
     [bold]Gotify:[/] https://HOST/message?token=TOKEN

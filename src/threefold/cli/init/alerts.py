@@ -81,5 +81,13 @@ def heartbeat_line(settings: Settings) -> str:
     return _warning("none: the loss of this machine would tell nobody", "heartbeat")
 
 
+def tried_heartbeat_lines(settings: Settings, failure: str) -> list[str]:
+    """Say how the test call of the heartbeat has ended, and warn if its monitor is on this machine."""
+    if failure:
+        return [_warning(f"the test failed: {failure}", "heartbeat")]
+    accepted = wrapped("a test call was accepted; check that its monitor shows it", "heartbeat")
+    return [accepted] if has_outside_heartbeat(settings) else [accepted, heartbeat_line(settings)]
+
+
 def _warning(text: str, label: str) -> str:
     return f"[yellow]{escape(wrapped(text, label))}[/]"

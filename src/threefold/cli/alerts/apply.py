@@ -1,0 +1,55 @@
+"""Makes the running services use new receivers, or says what is left to do for that."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+from pathlib import Path
+from typing import Final
+
+from rich.markup import escape
+
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.init.restart import restart_lines
+from threefold.cli.shared.output import Output
+from threefold.kernel.errors import BadInput
+from threefold.service.folder_services import running_services
+from threefold.service.roles import Role
+from threefold.service.sudo import as_root
+from threefold.service.unit_folder import units_of
+from threefold.setup.unattended import Unattended
+
+_NOT_IN_USE: Final = "[bold yellow]The change is not in use yet.[/]"
+_IF_ADDED: Final = "A receiver that was added since Threefold's last start is not in use yet."
+
+
+def apply_receivers(before: Settings, settings: Settings, chosen: Unattended, output: Output) -> list[str]:
+    """Restart the services if that interrupts no work, and return the lines for the result.
+
+    A changed secret is read for each message, but the restart for an earlier change may still be missing.
+    """
+    folder = settings.folder
+    state = _IF_ADDED if settings.alerts == before.alerts else _NOT_IN_USE
+    left = [state, *restart_lines(settings)]
+    if not running_services(folder):
+        return left
+    install = f"  threefold service install {escape(shlex.quote(str(folder)))}"
+    if any(str(each).startswith("env:") for each in chosen.alerts_keys().values()):
+        return [state, "First give the variable to the services:", install, *restart_lines(settings)]
+    roles = {unit.role for unit in units_of(folder)}
+    if roles & {Role.UP, Role.CRM}:  # their restart stops the application
+        return left
+    lines = ["The services were restarted, and use the change."] if _restart(folder, output) else left
+    if "alerts" not in before.model_fields_set and Role.WATCH not in roles:
+        lines += ["To also get alerts about mass changes:", install]
+    return lines
+
+
+def _restart(folder: Path, output: Output) -> bool:
+    """Run `threefold service restart`, during which commits continue. Returns whether it has succeeded."""
+    try:
+        command = as_root(["service", "restart", str(folder), "--quiet"])
+    except BadInput:
+        return False
+    output.note("restarting the services, one at a time")
+    return subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode == 0  # it prints its own error
