@@ -6,6 +6,7 @@ from tests.support import ROOT
 
 # These files start other programs, which cannot be forked.
 OTHER_PROGRAMS = {
+    "threefold/cli/alerts/apply.py",
     "threefold/cli/down/leave.py",
     "threefold/cli/service/package.py",
     "threefold/engine/recover/machine/offer.py",
