@@ -113,7 +113,7 @@ async def _begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> No
     is_empty = await stack.begin_store(name)
     stack.restart_stores(reports)
     reports.note(
-        f"{name} is empty: it is filled from the other stores, and then counts again (see threefold status)"
+        f"{name} is empty: it is filled from the other stores, and then counts again"
         if is_empty
         else f"{name} still has its objects: nothing was changed"
     )

@@ -101,9 +101,14 @@ class Machine:
         return self.place / "old"
 
     @asynccontextmanager
-    async def up(self, *arguments: str | Path, until: str = RUNNING, **environment: str) -> AsyncIterator[Process]:
+    async def up(
+        self, *arguments: str | Path, until: str = RUNNING, verbose: bool = True, **environment: str
+    ) -> AsyncIterator[Process]:
         process = self.start(
-            "up", *arguments, "--verbose", environment={"PGPASSWORD": PASSWORD, "TZ": midday_zone()} | environment
+            "up",
+            *arguments,
+            *["--verbose"] * verbose,
+            environment={"PGPASSWORD": PASSWORD, "TZ": midday_zone()} | environment,
         )
         try:
             await process.wait_for_output(until)

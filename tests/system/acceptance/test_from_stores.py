@@ -393,5 +393,9 @@ async def test_the_included_crm_comes_back_from_two_disks(place: Path) -> None:
         disks = ["--store", "a", "--store", "b", "--port", str(free_port(3))]
         made = await here.run("init", "dr", "--from-stores", *disks, THREEFOLD_PASSPHRASE=PASSPHRASE)
         assert (made["next_steps"], made["switched_off"]) == (["threefold up dr --recover --new-store S2"], [])
-        async with here.up(*made["next_steps"][0].split()[2:], until="Everything is running") as up:
+        options = made["next_steps"][0].split()[2:]
+        async with here.up(*options, until="Everything is running", verbose=False, COLUMNS="80") as up:
+            await up.wait_for_output("drill")
             assert "first start" not in up.output
+            continued = up.output.count("\\\n")  # commands that only the long temporary path has broken
+            assert_plain(up.output, max_lines=40 + continued)

@@ -135,7 +135,7 @@ class OwnPrimary:
             *_crm_lines(home, people),
             *([*_plan_lines(home), *_psql_lines(home, port)] if output.verbose or not self.lists_setup else ()),
             "To see the state: threefold status" + ("" if self.lists_setup else f" --config {quoted(home.config)}"),
-            f"To stop everything, press Ctrl-C, or run: threefold down {quoted(home.folder)}",
+            f"To stop, press Ctrl-C or run: threefold down {quoted(home.folder)}",
             *missing_lines([item for item in setup if not (item.key == "reboot" and self.installs)]),
         )
         return setup

@@ -56,8 +56,8 @@ def stopped_note(report: LeaderReport) -> str:
     """
     why = f" ({report.reason})" if report.reason else ""
     return InResult(
-        f"the DRaaS server stopped at {report.at.isoformat(' ', 'seconds')}{why}: if the database has changed since, "
-        "for example after pg_upgrade, the stores lack those changes"
+        f"the DRaaS server stopped at {report.at.isoformat(' ', 'seconds')}{why}: the stores lack any later change, "
+        "for example after pg_upgrade"
     )
 
 
