@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Final
 
 
 class Severity(StrEnum):
@@ -69,3 +70,47 @@ class Finding:
 def gravest_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Sort findings by their severity, and keep the order of those with the same one."""
     return tuple(sorted(findings, key=lambda each: -each.severity.rank))
+
+
+class Phrase:
+    """The words by which engine/health/causes.py recognises the cause of a finding, in regular expressions.
+
+    Beacons and fault logs keep a finding's text, and other releases read them. So these words must not change.
+    """
+
+    # The stores
+    TOO_FEW_STORES: Final = "too few stores answer"
+    TAKE_WRITES: Final = "stores take writes"
+    STORES_FULL: Final = "stores are full"
+    STORE_FULL: Final = "is full"
+    NO_STATUS: Final = "cannot read the DRaaS server's status from the stores"
+    CANNOT_READ: Final = "cannot read"
+
+    # The primary
+    CANNOT_QUERY: Final = "cannot query the primary"
+    CANNOT_CONNECT: Final = "cannot connect to the primary"
+    NO_CONNECTION: Final = "no connection to the primary"
+    NOT_LISTED: Final = "do not wait for the stores: synchronous_standby_names is"
+    GOES_ON: Final = "work goes on unprotected"
+    FILLS_DISK: Final = "will fill the primary's disk"
+
+    # The DRaaS server and the files agent
+    NO_SERVER: Final = "no DRaaS server"
+    STOPPED: Final = "the DRaaS server was stopped"
+    SILENT: Final = "the DRaaS server does not report"
+    NOT_REPORTED: Final = "the DRaaS server has not reported"
+    NOT_STREAMING: Final = "the DRaaS server is not streaming"
+    NOT_CONFIRMED: Final = "the DRaaS server has not confirmed"
+    NEW_EPOCH: Final = "new epoch"
+    FILES_NOT_AWAITED: Final = "commits do not wait for them"
+    SERVER: Final = "the DRaaS server"
+    AGENT: Final = "the files agent"
+    NOT_CONNECTED: Final = "is not connected"
+    ENDED: Final = "has ended"
+    FAILED: Final = "failed"
+    PROCESS: Final = "process"
+
+    # Any subject
+    UNKNOWN: Final = "unknown whether"
+    STATE_OF: Final = "the state of"
+    OVERDUE: Final = "is overdue"

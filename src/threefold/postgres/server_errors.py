@@ -13,6 +13,7 @@ import re
 import psycopg
 
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.finding import Phrase
 from threefold.kernel.sql_text import identifier
 from threefold.postgres import pooler
 
@@ -82,7 +83,7 @@ def of_connection(error: psycopg.Error) -> ThreefoldError:
         hint = _with_role(f"{hint}; {_OR_CREATE}", error)
         return Unavailable(f"the primary refused the connection: {one_line(text)}", hint=hint)
     return Unavailable(
-        f"cannot connect to the primary: {one_line(text)}",
+        f"{Phrase.CANNOT_CONNECT}: {one_line(text)}",
         hint="is it running, and is the address in system.dsn right?",
     )
 

@@ -47,3 +47,23 @@ def test_only_what_shares_a_disk_shares_its_event() -> None:
     texts = {"primary-disk": ON_OWN_DISK, "own-disk": "", "store-room/S1": ON_OWN_DISK, "store-room/S2": ""}
     events = events_of(Finding(fault, Severity.WARNING, f"little room{text}") for fault, text in texts.items())
     assert [(each.cause.id, len(each.consequences)) for each in events] == [("own-disk", 2), ("store-room/S2", 0)]
+
+
+@pytest.mark.parametrize(
+    ("text", "origin"),
+    [
+        ("commits wait: too few stores answer", Origin.STORES),
+        ("commits wait: 1 of 3 stores take writes, two are needed", Origin.STORES),
+        ("cannot read the DRaaS server's status from the stores", Origin.STORES),
+        ("the DRaaS server failed: cannot connect to the primary: refused", Origin.DATABASE),
+        ("the DRaaS server has no connection to the primary", Origin.DATABASE),
+        ("the DRaaS server (process 7) has ended", Origin.SERVICE),
+        ("the DRaaS server was stopped", Origin.SERVICE),
+        ("the DRaaS server does not report", Origin.SERVICE),
+        ("commits wait: the files agent threefold_files is not connected to the primary", Origin.AGENT),
+        ("commits do not wait for the stores: synchronous_standby_names is empty", Origin.SETTING),
+    ],
+)
+def test_the_texts_in_stored_records_keep_their_cause(text: str, origin: Origin) -> None:
+    (event,) = events_of([Finding("protection", Severity.CRITICAL, text)])
+    assert event.origin is origin

@@ -27,6 +27,7 @@ from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION,
 from threefold.engine.production.standing import Role
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.finding import Phrase
 from threefold.kernel.report import Level, Report
 from threefold.storage.quorum.period_keys import period_key
 
@@ -335,8 +336,8 @@ class Guard:
         """
         start = min(position for position in (reading.stored, reading.released(name), reading.wal_end) if position)
         key = period_key(reading.server.system, reading.server.timeline, start, self._clock.new_id()[:8])
-        standby = "the DRaaS server" if name == APPLICATION_NAME else f"the files agent {name}"
-        cause = f"{standby} {'did not confirm commits' if reading.real(name) else 'is not connected'}"
+        standby = Phrase.SERVER if name == APPLICATION_NAME else f"{Phrase.AGENT} {name}"
+        cause = f"{standby} {'did not confirm commits' if reading.real(name) else Phrase.NOT_CONNECTED}"
         self._periods.append(Period(key, self._clock.now().isoformat(timespec="seconds"), cause))
         self._going_on = self._going_on or "limit"
         self._save(lambda: self._folder.keep_periods(self._periods))

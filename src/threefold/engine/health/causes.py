@@ -4,6 +4,7 @@ The alerts, the console and `threefold status` all lead with this result. A find
 own, so a loss, two writable servers or a new kind of finding is never hidden behind another one.
 
 The rules read ids and texts, because findings also come from the beacons and fault logs of other releases.
+`Phrase` has the words that the rules share with the findings.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.majority import QUORUM
 
 ON_OWN_DISK: Final = " (Threefold's folder is on that disk too)"  # the cause is then that of the finding own-disk
@@ -56,29 +57,36 @@ _OF_COMMITS: Final = re.compile(
 )
 # Each pattern is searched in "ID: TEXT". The first match applies.
 _SIGNS: Final = (
-    (Origin.AGENT, r"^files-agent/\S+ (?!unknown|the state of)"),
+    (Origin.AGENT, rf"^files-agent/\S+ (?!{Phrase.UNKNOWN}|{Phrase.STATE_OF})"),
     (None, r"^files|^guard-not-acting"),
-    (Origin.SERVICE, r"the DRaaS server is not connected"),
-    (Origin.STORES, r"^(stores|spool):|too few stores answer|stores (take writes|are full)|status from the stores"),
-    (Origin.DATABASE, r"^primary:|cannot query the primary|(no connection|cannot connect) to the primary"),
+    (Origin.SERVICE, f"{Phrase.SERVER} {Phrase.NOT_CONNECTED}"),
+    (Origin.STORES, r"^(stores|spool):"),
+    (Origin.STORES, f"{Phrase.TOO_FEW_STORES}|{Phrase.TAKE_WRITES}|{Phrase.STORES_FULL}|{Phrase.NO_STATUS}"),
+    (Origin.DATABASE, f"^primary:|{Phrase.CANNOT_QUERY}|{Phrase.NO_CONNECTION}|{Phrase.CANNOT_CONNECT}"),
     (Origin.LINE, r"^line-full:"),
-    (Origin.SERVICE, r"no DRaaS server|the DRaaS server (\(process|has ended|was stopped|does not report|failed)"),
-    (Origin.AGENT, r"the files agent \S+ is not connected"),
-    (Origin.SETTING, r"do not wait for the stores: synchronous_standby_names is"),
+    (Origin.SERVICE, f"{Phrase.NO_SERVER}|{Phrase.STOPPED}|{Phrase.SILENT}"),
+    (Origin.SERVICE, rf"{Phrase.SERVER} (\({Phrase.PROCESS}|{Phrase.ENDED}|{Phrase.FAILED})"),
+    (Origin.AGENT, rf"{Phrase.AGENT} \S+ {Phrase.NOT_CONNECTED}"),
+    (Origin.SETTING, Phrase.NOT_LISTED),
 )
 _ANY: Final = tuple(Origin)
 _STORES_OR_DATABASE: Final = (Origin.STORES, Origin.DATABASE)
 # What can explain a finding. The first match applies.
 _EXPLANATIONS: Final = (
-    (r"^protection: .*the DRaaS server has ended", ()),
-    (r"^(protection|guard|guard-not-acting|commit-wait):|^commit-wait/\S+ work goes on", _ANY),
-    (r"^store/|^store-room/.* is full|^store-key/|^loss-unknown: .*cannot read", (Origin.STORES,)),
+    (f"^protection: .*{Phrase.SERVER} {Phrase.ENDED}", ()),
+    (rf"^(protection|guard|guard-not-acting|commit-wait):|^commit-wait/\S+ {Phrase.GOES_ON}", _ANY),
+    (f"^store/|^store-room/.* {Phrase.STORE_FULL}|^store-key/", (Origin.STORES,)),
+    (f"^loss-unknown: .*{Phrase.CANNOT_READ}", (Origin.STORES,)),
     (r"^files/\S+/failing: .*stores", (Origin.STORES, Origin.LINE)),
-    (r"^files/\S+/(lag|pending|starting|not-awaited):|^files/\S+/follows: files \S+ commits do not", _ANY),
-    (r"^files-agent/|^commit-wait/.*the files agent", (*_STORES_OR_DATABASE, Origin.SERVICE, Origin.AGENT)),
-    (r"^commit-wait/.*the DRaaS server (is not streaming|has not confirmed)", _ANY),
-    (r"^leader: .*(does not report|not reported|unknown whether|new epoch)", (*_STORES_OR_DATABASE, Origin.SERVICE)),
-    (r"^(snapshot: a snapshot is overdue|snapshot-pending:)", _STORES_OR_DATABASE),
+    (r"^files/\S+/(lag|pending|starting|not-awaited):", _ANY),
+    (rf"^files/\S+/follows: files \S+ {Phrase.FILES_NOT_AWAITED}", _ANY),
+    (f"^files-agent/|^commit-wait/.*{Phrase.AGENT}", (*_STORES_OR_DATABASE, Origin.SERVICE, Origin.AGENT)),
+    (f"^commit-wait/.*({Phrase.NOT_STREAMING}|{Phrase.NOT_CONFIRMED})", _ANY),
+    (
+        f"^leader: .*({Phrase.SILENT}|{Phrase.NOT_REPORTED}|{Phrase.UNKNOWN}|{Phrase.NEW_EPOCH})",
+        (*_STORES_OR_DATABASE, Origin.SERVICE),
+    ),
+    (f"^(snapshot: a snapshot {Phrase.OVERDUE}|snapshot-pending:)", _STORES_OR_DATABASE),
     (r"^line-slow:", (Origin.LINE,)),
 )
 # Of the findings that show one origin, these say the most.
@@ -128,7 +136,7 @@ def subject_of(finding: Finding) -> str:
 
 def _subject_among(fault: Finding, faults: Sequence[Finding]) -> str:
     """Return a fault's subject. The forecast that a disk will be full belongs to a disk that already is."""
-    is_forecast = fault.id == "slots" and "will fill the primary's disk" in fault.text
+    is_forecast = fault.id == "slots" and Phrase.FILLS_DISK in fault.text
     return subject_of(next(filter(is_full_disk, faults), fault) if is_forecast else fault)
 
 
@@ -145,7 +153,7 @@ def _origin_shown_by(fault: Finding, faults: Sequence[Finding]) -> Origin | None
 def _is_failed_store(fault: Finding) -> bool:
     """Decide whether a fault says that one store takes no commits."""
     if fault.kind == "store-room":
-        return " is full" in fault.text
+        return Phrase.STORE_FULL in fault.text
     return fault.kind == "store" and " is behind" not in fault.text
 
 

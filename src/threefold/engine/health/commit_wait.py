@@ -25,12 +25,12 @@ from threefold.engine.health.commit_rules import (
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.manager_advice import NAMES, hint, standby_names
 from threefold.engine.health.primary_facts import Override
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.sql_text import identifier
 
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
 WAIT: Final = "commits wait: "  # the prefix of each text about blocked commits, also in earlier releases
-GOES_ON: Final = "work goes on unprotected: the guard confirms commits, and a loss of the site would lose them"
+GOES_ON: Final = f"{Phrase.GOES_ON}: the guard confirms commits, and a loss of the site would lose them"
 START_OTHER: Final = "start the other standby"
 _STALLED_S: Final = 10.0  # an agent with this lag counts as stalled
 
@@ -198,11 +198,11 @@ def _not_required(state: PrimaryState, us: str) -> Finding:
     if not any(each.ours and each.state == "streaming" for each in state.senders):  # commits would hang until then
         advice = f"threefold protect; once it streams, {advice}"
     if not names.strip():
-        text = "commits do not wait for the stores: synchronous_standby_names is empty"
+        text = f"commits {Phrase.NOT_LISTED} empty"
     elif us.lower() in listed_standbys(names) or "*" in names:
         text = f"commits do not always wait for the stores: {names!r} accepts another standby's confirmation"
     else:
-        text = f"commits do not wait for the stores: synchronous_standby_names is {names!r}"
+        text = f"commits {Phrase.NOT_LISTED} {names!r}"
     return commit_finding(Effect.UNCONFIRMED, text, advice)
 
 
@@ -293,19 +293,19 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[Finding]:
 
 def stalled_agent(name: str) -> str:
     """Say that the files agent with this standby name is connected, and confirms nothing."""
-    return f"the files agent {name} has stopped confirming"
+    return f"{Phrase.AGENT} {name} has stopped confirming"
 
 
 def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[Finding]:
     """Yield the problem of the DRaaS server's connection ``ours``, if it is absent, not ready or not counted."""
     if ours is None:
         if not state.slot_lost:
-            text = "commits wait: no DRaaS server is connected to the primary"
+            text = f"commits wait: {Phrase.NO_SERVER} is connected to the primary"
             yield commit_finding(Effect.BLOCKED, text, "threefold protect")
     elif ours.state != "streaming":
-        yield commit_finding(Effect.BLOCKED, f"commits wait: the DRaaS server is not streaming yet ({ours.state})")
+        yield commit_finding(Effect.BLOCKED, f"commits wait: {Phrase.NOT_STREAMING} yet ({ours.state})")
     elif ours.sync_state == "async" and ours.flushed is None:  # PostgreSQL shows this until the first confirmation
-        yield commit_finding(Effect.BLOCKED, "commits wait: the DRaaS server has not confirmed yet")
+        yield commit_finding(Effect.BLOCKED, f"commits wait: {Phrase.NOT_CONFIRMED} yet")
     elif ours.sync_state not in {"sync", "quorum"} and not state.stand_in:  # a guard may have its place
         text = f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}"
         yield commit_finding(Effect.UNCONFIRMED, text, "threefold check")
@@ -316,9 +316,9 @@ def _missing_agent(state: PrimaryState, name: str, us: str) -> Finding:
     rest = (each for each in listed_standbys(state.standby_names) if each.startswith(FILES_STANDBY) and each != name)
     release = state.names_hint(standby_names(state.manager, rest, current=state.standby_names, us=us))
     if any(each.name == name for each in state.senders):
-        text = f"commits wait: the files agent {name} has not confirmed yet: it scans its files"
+        text = f"commits wait: {Phrase.AGENT} {name} has not confirmed yet: it scans its files"
         return commit_finding(Effect.BLOCKED, text, f"wait; or to go on without it, {release}")
-    text = f"commits wait: the files agent {name} is not connected to the primary"
+    text = f"commits wait: {Phrase.AGENT} {name} {Phrase.NOT_CONNECTED} to the primary"
     if name not in state.agents:
         return commit_finding(Effect.BLOCKED, f"{text}, and no [[files]] here waits for it", release)
     return commit_finding(Effect.BLOCKED, text, f"{agent_command(name)}; or to go on without it, {release}")

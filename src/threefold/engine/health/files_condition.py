@@ -19,7 +19,7 @@ from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, RestoreLeft, SetStatus
 from threefold.engine.health.line import Backlog, roughly
 from threefold.engine.health.protection import Assessment, Commits, Protection, state_of
-from threefold.kernel.finding import Finding, Severity, gravest_first
+from threefold.kernel.finding import Finding, Phrase, Severity, gravest_first
 from threefold.kernel.majority import STORES
 from threefold.kernel.words import plural, size
 
@@ -155,7 +155,7 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
     """Judge one set of files. Its agent must be connected, reach the stores, run, and report the set."""
     (beacon, certain), agent = seen, f"the files agent {wanted.standby}"
     if commits.agents is None:
-        text = f"unknown whether {agent} runs: the primary does not show its standbys"
+        text = f"{Phrase.UNKNOWN} {agent} runs: the primary does not show its standbys"
         return SetCondition(
             wanted, None, {Cause.UNKNOWN: Finding(agent_id(wanted.standby), Severity.UNKNOWN, text, "threefold check")}
         )
@@ -172,7 +172,7 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
         )
         return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
     if not certain:
-        text = f"the state of {agent} is unknown: too few stores answer"
+        text = f"{Phrase.STATE_OF} {agent} is unknown: {Phrase.TOO_FEW_STORES}"
         return SetCondition(
             wanted,
             True,
@@ -277,7 +277,7 @@ def _describe_pending(status: SetStatus) -> str:
 
 def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Finding]:
     """Return the cause and the reason for a set whose files commits do not wait for, with a remedy if one exists."""
-    text = "commits do not wait for them"
+    text = Phrase.FILES_NOT_AWAITED
     if not status.waits:
         return Cause.FOLLOWS, Finding(
             fault_id(wanted.name, Cause.FOLLOWS), Severity.WARNING, f"they are scanned, and {text}"

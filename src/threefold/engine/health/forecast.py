@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.sql_text import identifier, literal
 from threefold.kernel.words import duration, size
 
@@ -117,7 +117,7 @@ def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Finding]:
         hint = "let the DRaaS server catch up, or give the primary more room" if slot.name == own_slot else drop
         if _will_fill_disk(slot, outlook):
             left = "" if room is None else f"; {size(room)} are free{_lasting(outlook, room)}"
-            yield Finding(SLOTS, Severity.WARNING, f"{keeps}, and will fill the primary's disk{left}", hint)
+            yield Finding(SLOTS, Severity.WARNING, f"{keeps}, and {Phrase.FILLS_DISK}{left}", hint)
         elif slot.name == own_slot and slot.safe is not None and slot.safe < slot.retained > outlook.max_wal_bytes:
             left = f"{size(max(slot.safe, 0))}{_lasting(outlook, slot.safe)}"
             yield Finding(SLOTS, Severity.WARNING, f"{keeps}; PostgreSQL gives it up after another {left}", hint)

@@ -28,7 +28,6 @@ from threefold.engine.health.full_line import current_line, line_finding, withou
 from threefold.engine.health.left_out import LEFT_OUT, LeftOut
 from threefold.engine.health.loss import Loss, loss_reasons
 from threefold.engine.health.protection import (
-    SILENT_LEADER,
     TAKES_NO_REPORTS,
     Assessment,
     Commits,
@@ -38,7 +37,7 @@ from threefold.engine.health.protection import (
     assess,
     state_of,
 )
-from threefold.kernel.finding import Finding, Severity, gravest_first
+from threefold.kernel.finding import Finding, Phrase, Severity, gravest_first
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.words import exact_duration
 from threefold.postgres.host_choice import HostState, conflict
@@ -49,7 +48,7 @@ _FILES_AGENT: Final = re.compile(r"threefold files run(?: --standby \w+)?")
 _UNKNOWN_LOSSES: Final = Finding(
     "loss-unknown",
     Severity.UNKNOWN,
-    "unknown whether the primary lacks confirmed commits: cannot read the earlier parts of the log",
+    f"unknown whether the primary lacks confirmed commits: {Phrase.CANNOT_READ} the earlier parts of the log",
     "threefold list",
 )
 
@@ -177,10 +176,10 @@ def _with_full_stores(commits: Assessment, faults: Sequence[Finding]) -> Assessm
 
     def explained(reason: Finding) -> Finding:
         """Return the reason with its cause, if it is about the leader's silence."""
-        if not reason.cause.startswith(SILENT_LEADER):
+        if not reason.cause.startswith(Phrase.SILENT):
             return reason
         wait = WAIT if _says_that_commits_wait(reason) else ""
-        return replace(reason, cause=f"{wait}{len(full)} stores are full", remedy=full[0].remedy)
+        return replace(reason, cause=f"{wait}{len(full)} {Phrase.STORES_FULL}", remedy=full[0].remedy)
 
     return replace(commits, reasons=tuple(map(explained, commits.reasons)))
 

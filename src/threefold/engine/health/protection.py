@@ -17,7 +17,7 @@ from threefold.engine.health.commit_wait import WAIT, Effect, effect_of
 from threefold.engine.health.line import LineReport
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.store_writes import STALE_S
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.storage.quorum.constants import QUORUM, STORES
 
 # A leader whose last report is older than this is silent. It reports every two seconds.
@@ -179,7 +179,6 @@ def assess(
     return Assessment(protection, measured, reasons)
 
 
-SILENT_LEADER: Final = "the DRaaS server does not report"
 TAKES_NO_REPORTS: Final = "it takes no commits, and no reports of the DRaaS server"  # of a full store
 GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 _HELD_BACK: Final = frozenset({Effect.BLOCKED, Effect.BOUNDED})
@@ -229,7 +228,7 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
     so blocked commits only degrade the state.
     """
     if commits.problems is None:
-        text = f"cannot query the primary, so it is unknown whether commits wait for the stores: {commits.error}"
+        text = f"{Phrase.CANNOT_QUERY}, so it is unknown whether commits wait for the stores: {commits.error}"
         hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
         yield Finding("primary", Severity.UNKNOWN, text, hint, since_s=commits.since_s)
     for problem in commits.problems or ():
@@ -244,27 +243,27 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
     if leader is None:
         if has_quorum:
             yield Finding(
-                "leader", Severity.CRITICAL, "no DRaaS server has protected this database yet", "threefold protect"
+                "leader", Severity.CRITICAL, f"{Phrase.NO_SERVER} has protected this database yet", "threefold protect"
             )
         else:
-            yield Finding("leader", Severity.UNKNOWN, "unknown whether a DRaaS server runs: too few stores answer")
+            yield Finding("leader", Severity.UNKNOWN, f"{Phrase.UNKNOWN} a DRaaS server runs: {Phrase.TOO_FEW_STORES}")
         return
     waiting = _UNTIL_ONE_RUNS if _commits_need_leader(commits) else ""
     if leader.ended:
-        text = f"the DRaaS server {leader.ended}{waiting}"
+        text = f"{Phrase.SERVER} {leader.ended}{waiting}"
         yield Finding("leader", Severity.CRITICAL, text, "threefold protect", since_s=leader.age_s)
         return
     if leader.state == "stopped":
-        text = f"the DRaaS server was stopped{waiting}"
+        text = f"{Phrase.STOPPED}{waiting}"
         yield Finding("leader", Severity.CRITICAL, text, "threefold protect", since_s=leader.age_s)
     elif leader.age_s is None:
-        text = "unknown whether the DRaaS server runs: its clock differs from the clock here"
+        text = f"{Phrase.UNKNOWN} the DRaaS server runs: its clock differs from the clock here"
         yield Finding("leader", Severity.UNKNOWN, text, "synchronise the clocks of both machines (NTP)")
     elif leader.unasked and leader.age_s > LEADER_SILENT_S:
-        text = "unknown whether the DRaaS server runs: it was idle, and is asked through the primary"
+        text = f"{Phrase.UNKNOWN} the DRaaS server runs: it was idle, and is asked through the primary"
         yield Finding("leader", Severity.UNKNOWN, text, "threefold check", since_s=leader.age_s)
     elif leader.age_s > LEADER_SILENT_S:
-        text = f"{SILENT_LEADER}{waiting}"
+        text = f"{Phrase.SILENT}{waiting}"
         if leader.age_s > _DAY_S and commits.problems == ():  # the primary does not confirm so long an absence
             text = "this machine's clock is far ahead of the DRaaS server's, or that server no longer reports"
         severity = Severity.CRITICAL if has_quorum else Severity.UNKNOWN
@@ -287,16 +286,18 @@ def _of_state(leader: LeaderSeen, unconnected: Severity) -> Iterator[Finding]:
     match leader.state:
         case "waiting-for-stores" if not (leader.line and leader.line.backlog):  # see full_line.py
             yield Finding(
-                "stores", Severity.CRITICAL, f"commits wait: too few stores answer{why}", "threefold store status"
+                "stores", Severity.CRITICAL, f"commits wait: {Phrase.TOO_FEW_STORES}{why}", "threefold store status"
             )
         case "spooling":
-            text = f"commits are confirmed on the DRaaS server's own disk: too few stores answer{why}"
+            text = f"commits are confirmed on the DRaaS server's own disk: {Phrase.TOO_FEW_STORES}{why}"
             yield Finding("spool", Severity.CRITICAL, text, "threefold store status")
         case "waiting-for-primary":
-            yield Finding("leader", unconnected, f"the DRaaS server has no connection to the primary{why}")
+            yield Finding("leader", unconnected, f"the DRaaS server has {Phrase.NO_CONNECTION}{why}")
         case "between-epochs":
             severity = Severity.WARNING if leader.begins_epoch else Severity.CRITICAL
-            yield Finding("leader", severity, "commits wait: the DRaaS server begins a new epoch", since_s=leader.age_s)
+            yield Finding(
+                "leader", severity, f"commits wait: the DRaaS server begins a {Phrase.NEW_EPOCH}", since_s=leader.age_s
+            )
 
 
 def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iterator[Finding]:
@@ -334,7 +335,7 @@ def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iter
     reached = sum(each.takes_writes and each.state in _VOTING for each in stores)
     severity = Severity.UNKNOWN if reached >= QUORUM else Severity.CRITICAL
     lead = "" if severity is Severity.UNKNOWN else "commits wait: "
-    text = f"{lead}{counted} of {len(stores)} stores take writes, two are needed; {_list(amiss)}"
+    text = f"{lead}{counted} of {len(stores)} {Phrase.TAKE_WRITES}, two are needed; {_list(amiss)}"
     yield Finding(
         "stores",
         severity,

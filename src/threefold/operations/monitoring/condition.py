@@ -16,7 +16,7 @@ from threefold.engine.health.protection import (
     LeaderSeen,
     StoreSeen,
 )
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 
 _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
 
@@ -83,17 +83,15 @@ def condition_of(
 def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Finding | None:
     """Why the leader's status cannot be judged; None if it can."""
     if not feed.observes(now):
-        text = "cannot read the DRaaS server's status from the stores"
+        text = Phrase.NO_STATUS
         return _reason(Severity.UNKNOWN, text, "threefold status", failure)
     cause, status = failure if failure and failure.protects else None, feed.current(now)
     if feed.status is not None and feed.status.state == "stopped":
-        return _reason(Severity.CRITICAL, "the DRaaS server was stopped", "threefold protect", cause)
+        return _reason(Severity.CRITICAL, Phrase.STOPPED, "threefold protect", cause)
     if feed.is_silent(now):
-        return _reason(Severity.CRITICAL, "the DRaaS server does not report", "threefold protect", cause)
+        return _reason(Severity.CRITICAL, Phrase.SILENT, "threefold protect", cause)
     if status is None or _precedes_first_write(status):
-        return _reason(
-            Severity.UNKNOWN, "the DRaaS server has not reported a measurement yet", "threefold status", cause
-        )
+        return _reason(Severity.UNKNOWN, f"{Phrase.NOT_REPORTED} a measurement yet", "threefold status", cause)
     return None
 
 

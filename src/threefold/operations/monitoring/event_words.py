@@ -10,7 +10,7 @@ from typing import Final
 from threefold.engine.health.cause_words import plain, what_happened
 from threefold.engine.health.causes import ON_OWN_DISK, Event, Origin, is_full_disk, is_symptom
 from threefold.engine.health.judgement import Setup
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.words import exact_duration
 from threefold.operations.monitoring.guard_faults import UNLIMITED
 
@@ -126,7 +126,7 @@ def _failed_agents(causes: Sequence[Event]) -> dict[str, Event]:
 
 def _may_await_stores(event: Event, events: Sequence[Event]) -> bool:
     """Decide whether the DRaaS server may be absent only because it cannot start without the stores."""
-    has_ended = "has ended" in event.cause.text
+    has_ended = Phrase.ENDED in event.cause.text
     return event.origin is Origin.SERVICE and not has_ended and any(each.origin is Origin.STORES for each in events)
 
 

@@ -16,7 +16,7 @@ from threefold.engine.health.commit_wait import PrimaryState
 from threefold.engine.health.judgement import Setup, missing_guard
 from threefold.engine.health.protection import Commits
 from threefold.engine.snapshot.damaged_pages import KnownDamage
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.words import duration, exact_duration
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring.condition import Condition
@@ -70,12 +70,13 @@ def of_standing(reason: Finding | None, host: str) -> Finding:
 def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Finding:
     """The last message of a DRaaS server or a files agent. It has the name under which the leader ends that fault."""
     is_server = standby == APPLICATION_NAME
-    subject = "the DRaaS server" if is_server else f"the files agent {standby}"
+    subject = Phrase.SERVER if is_server else f"{Phrase.AGENT} {standby}"
     start = setup.protect or "threefold protect" if is_server else setup.files or agent_command(standby)
     if setup.limit_s is not None and primary.guard == GUARD_SESSION:
-        text = f"{subject} has ended: commits wait for {exact_duration(setup.limit_s)}, then work goes on unprotected"
+        limit = exact_duration(setup.limit_s)
+        text = f"{subject} {Phrase.ENDED}: commits wait for {limit}, then work goes on unprotected"
     else:
-        text = f"nobody can save: {subject} has ended, and commits wait until it runs again"
+        text = f"nobody can save: {subject} {Phrase.ENDED}, and commits wait until it runs again"
     fault = "protection" if is_server else f"files-agent/{standby}"
     return Finding(fault, Severity.CRITICAL, text, f"start it again: {start}\n{setup.way_out}")
 
@@ -122,7 +123,7 @@ def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]
                 task, Severity.WARNING, f"no {task} is recorded", hint, min_delay_s=min(limit, _FIRST_TASK_GRACE_S)
             )
         elif age > limit:
-            yield Finding(task, Severity.WARNING, f"a {task} is overdue: the newest is {duration(age)} old", hint)
+            yield Finding(task, Severity.WARNING, f"a {task} {Phrase.OVERDUE}: the newest is {duration(age)} old", hint)
         else:
             yield Finding(task, Severity.OK, f"the newest {task} is {duration(age)} old")
 

@@ -19,6 +19,7 @@ from threefold.engine.health.protection import LEADER_SILENT_S, Commits, LeaderS
 from threefold.engine.health.store_writes import STALE_S
 from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.finding import Phrase
 from threefold.kernel.machine_id import this_machine
 from threefold.storage.stores.store import Unknown
 
@@ -121,7 +122,7 @@ def _process_end(leader: LeaderStatus) -> str:
     """How the leader's process on this machine has ended or was suspended. Empty if it runs, or if this is unknown."""
     state = "" if leader.state == "stopped" else process_state(leader.machine, leader.pid)
     texts = {"ended": "has ended", "suspended": f"is suspended (kill -CONT {leader.pid})"}
-    return state and f"(process {leader.pid}) {texts[state]}"
+    return state and f"({Phrase.PROCESS} {leader.pid}) {texts[state]}"
 
 
 def process_state(machine: str, pid: int) -> Literal["ended", "suspended", ""]:

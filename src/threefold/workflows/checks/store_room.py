@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from threefold.engine.health.protection import TAKES_NO_REPORTS
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.words import size
 from threefold.storage.room import Room
 from threefold.storage.stores.fan_out import answers_before_deadline
@@ -39,4 +39,4 @@ def room_finding(store: str, room: Room) -> Finding:
         if room.used:
             cause += f", and holds {size(room.used)}"
         return Finding(name, Severity.WARNING, cause, _REMEDY, _CONSEQUENCE)
-    return Finding(name, Severity.WARNING, f"store {store} is full", _REMEDY, TAKES_NO_REPORTS)
+    return Finding(name, Severity.WARNING, f"store {store} {Phrase.STORE_FULL}", _REMEDY, TAKES_NO_REPORTS)

@@ -17,6 +17,7 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.finding import Phrase
 from threefold.kernel.planned import SetUpMark
 from threefold.kernel.report import log_event
 from threefold.kernel.stop_mark import STOP_MARK
@@ -120,10 +121,10 @@ def _failure(process: str, error: Exception) -> WorkFailure:
     Other errors than a ThreefoldError are named only by their type, because their text may contain a secret.
     """
     protects = process == "protect"
-    subject = "the DRaaS server" if protects else f"the {process}"
+    subject = Phrase.SERVER if protects else f"the {process}"
     if isinstance(error, ThreefoldError):
-        return WorkFailure(f"{subject} failed: {error.message}", error.hint or "threefold check", protects)
-    return WorkFailure(f"{subject} failed: {type(error).__name__}", "see `system failed` in its log", protects)
+        return WorkFailure(f"{subject} {Phrase.FAILED}: {error.message}", error.hint or "threefold check", protects)
+    return WorkFailure(f"{subject} {Phrase.FAILED}: {type(error).__name__}", "see `system failed` in its log", protects)
 
 
 def _dsn(settings: Settings, site: str) -> str | None:
