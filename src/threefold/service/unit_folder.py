@@ -11,11 +11,13 @@ from typing import Final
 
 from threefold.kernel.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.installation import lasting_python
 from threefold.service.roles import Role, is_bridge, parse_unit
 from threefold.service.systemctl import unit_states
 from threefold.service.units import HEADER, STORE_PORT, targets_dir_of, values_of, variables_of
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
+_SETTINGS: Final = "threefold.toml"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +28,18 @@ class InstalledUnit:
     text: str
 
     @property
-    def folder(self) -> Path | None:
-        """The folder of its settings; None for a unit without settings of its own."""
+    def config(self) -> Path | None:
+        """Its settings file; None for a unit without settings of its own."""
         words = values_of(self.text, "ExecStart")
         if "--config" in words:
-            return Path(words[words.index("--config") + 1]).resolve().parent
-        return Path(words[words.index("up") + 1]) if self.role in {Role.STORES, Role.UP} and "up" in words else None
+            return Path(words[words.index("--config") + 1]).resolve()
+        runs_up = self.role in {Role.STORES, Role.UP} and "up" in words
+        return Path(words[words.index("up") + 1], _SETTINGS) if runs_up else None
+
+    @property
+    def folder(self) -> Path | None:
+        """The folder of its settings, if it has any."""
+        return config.parent if (config := self.config) else None
 
     @property
     def user(self) -> str:
@@ -55,7 +63,21 @@ def installed_units(folder: Path) -> list[InstalledUnit]:
 def units_of(folder: Path) -> list[InstalledUnit]:
     """The units of this machine that run a folder of `threefold init`. Several systems can share another folder."""
     units = [unit for unit in installed_units(SYSTEM_UNITS) if unit.folder == folder.resolve()]
-    return units if (folder / "threefold.toml").exists() and len({unit.system for unit in units}) == 1 else []
+    return units if (folder / _SETTINGS).exists() and len({unit.system for unit in units}) == 1 else []
+
+
+def served_settings() -> list[Path]:
+    """List the threefold.toml of each folder that a service of this installation runs.
+
+    The list is empty on a host that also serves systems by name: a command there has to say which one it means.
+    """
+    found = set()
+    for unit in installed_units(SYSTEM_UNITS):
+        if unit.is_server and unit.role is not Role.STORAGE and str(lasting_python()) in unit.text:
+            if unit.config is None or unit.config.name != _SETTINGS:
+                return []
+            found.add(unit.config)
+    return sorted(found)
 
 
 def compare(folder: Path, files: Mapping[str, str]) -> dict[str, str]:

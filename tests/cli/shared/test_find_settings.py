@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,8 @@ from threefold.cli.shared.find_settings import all_systems, find_settings
 from threefold.cli.shared.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder, System
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import BadInput
+from threefold.service import unit_folder
+from threefold.service.units import HEADER
 
 
 def _write(folder: Path, *names: str) -> None:
@@ -140,3 +143,24 @@ def test_a_command_without_a_system_lists_those_of_the_host(tmp_path: Path, monk
         with pytest.raises(BadInput, match="not found") as raised:
             settings(CONFIG, Output())
         assert hint in raised.value.hint
+
+
+def _install(units: Path, system: str, arguments: str, python: str = sys.executable) -> None:
+    text = f"{HEADER}\nExecStart=:{python} -m threefold protect {arguments}\nWantedBy=multi-user.target\n"
+    (units / f"threefold-protect@{system}.service").write_text(text)
+
+
+def test_the_settings_of_the_only_service_are_the_last_choice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(unit_folder, "SYSTEM_UNITS", tmp_path)
+    monkeypatch.chdir(tmp_path)
+    _install(tmp_path, "foreign", "--config /srv/foreign/threefold.toml", "/opt/other/bin/python")
+    assert _chosen() == (CONFIG, CURRENT_FOLDER)
+    _install(tmp_path, "crm", '--config "/srv/my dr/threefold.toml"')
+    assert _chosen() == (Path("/srv/my dr/threefold.toml"), CURRENT_FOLDER)
+    _install(tmp_path, "shop", "--config /etc/threefold/shop.toml")
+    assert _chosen() == (CONFIG, CURRENT_FOLDER)
+    _install(tmp_path, "shop", "--config /srv/shop/threefold.toml")
+    with pytest.raises(BadInput, match="2 folders have settings"):
+        _chosen()
+    _write(tmp_path, "near/threefold.toml")
+    assert _chosen() == (Path("near/threefold.toml"), Path("near"))

@@ -102,10 +102,15 @@ def find_settings(folder: Path) -> Path:
     if os.path.lexists(own):
         return own
     found = sorted(each for each in folder.glob(f"*/{NAME}") if not each.parent.name.startswith("."))
+    return only_settings(found) or own
+
+
+def only_settings(found: list[Path]) -> Path | None:
+    """Return the one settings file that was found, if any. Raises BadInput if there are several."""
     if len(found) > 1:
         names = ", ".join(str(each) for each in found)
         raise BadInput(
             f"{len(found)} folders have settings: {names}",
             hint=f"name one: --config {shlex.quote(str(found[0]))}, or set THREEFOLD_CONFIG",
         )
-    return found[0] if found else own
+    return found[0] if found else None

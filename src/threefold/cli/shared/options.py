@@ -27,7 +27,8 @@ Config = Annotated[
     typer.Option(
         "--config",
         "-c",
-        help="The settings file. Default: threefold.toml in this folder, else the only one in a subfolder.",
+        help="The settings file. Default: threefold.toml in this folder, else the only one in a subfolder, else that "
+        "of the services.",
         envvar="THREEFOLD_CONFIG",
         metavar="FILE",
         show_default=False,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import typer
 
-from threefold.cli.shared.find_settings import find_settings, system_file
+from threefold.cli.shared.find_settings import find_settings, only_settings, system_file
 from threefold.kernel.errors import BadInput
 
 
@@ -27,7 +27,17 @@ def settings_file(context: typer.Context, option: typer.CallbackParam, value: Pa
         raise BadInput(f"{' and '.join(named)} exclude each other", hint="give only one of them")
     if system is not None:
         return system_file(system)
-    return find_settings(Path()) if _is_default(context, option) and not every else value
+    return _default_settings() if _is_default(context, option) and not every else value
+
+
+def _default_settings() -> Path:
+    """Return the settings in or below the current folder, or else those that this installation's services run."""
+    nearby = find_settings(Path())
+    if os.path.lexists(nearby):
+        return nearby
+    from threefold.service.unit_folder import served_settings  # noqa: PLC0415 - rarely needed
+
+    return only_settings(served_settings()) or nearby
 
 
 def home_folder(context: typer.Context, argument: typer.CallbackParam, value: Path) -> Path:
