@@ -47,4 +47,4 @@ def test_the_package_stays_if_the_guard_brings_the_wait_back_before_it_stops(hom
     monkeypatch.setattr(package_removal, "_ask_as", lambda *_: "free" if unit.exists() else "waits")
     with pytest.raises(SystemExit):
         package.remove(home)
-    assert f"sudo threefold down {home} --release" in capsys.readouterr().err
+    assert f"sudo threefold down {home} --release --drop-slot" in capsys.readouterr().err

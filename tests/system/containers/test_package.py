@@ -34,6 +34,10 @@ systemd-run openssl s_server -www -accept 127.0.0.1:4433 -key /tmp/key -cert $PW
 """
 _PYTHON = "/usr/lib/threefold/current/bin/python"
 _FETCH = f"""{_PYTHON} -c 'import urllib.request as web; web.urlopen("https://localhost:4433")' 2>&1"""
+_PSS_MB = """for pid in $(pgrep -f 'lib/[t]hreefold'); do cat /proc/$pid/smaps_rollup 2>/dev/null || true; done |
+awk '/^Pss:/ { kib += $2 } END { print int(kib * 1024 / 1e6) }'"""
+_SCANS = """CREATE TABLE scans AS SELECT string_agg(sha512(int8send(n * 2000 + piece)), '')
+FROM generate_series(1, 1000) n, generate_series(1, 2000) piece GROUP BY n"""  # 128 MB that do not compress
 # What pip leaves of the released commit, with the libraries of the package.
 _INSTALL_RELEASED = """
 apt-get install -y ca-certificates python3-venv; python3 -m venv --without-pip /opt/threefold; cd /opt/threefold
@@ -106,7 +110,7 @@ def test_the_readme_a_reboot_an_upgrade_and_the_sheet(net: Network) -> None:
     here.reboot()
     crm.address = (address_of(here.name), 5432)
     here.wait_until_protected()
-    here.enter("sudo threefold drill run")
+    here.enter("cd / && sudo threefold drill run")
     sheet = here.user("sudo cat dr/recovery-sheet.html")
 
     with crm.uploading(then=lambda: podman("kill", here.name)):
@@ -132,6 +136,26 @@ def test_the_readme_a_reboot_an_upgrade_and_the_sheet(net: Network) -> None:
         new.wait_until_protected(folder)
         _check_recovered(new, crm)
         podman("kill", new.name)
+
+
+def test_the_services_need_little_memory_and_take_a_new_receiver(net: Network) -> None:
+    here = BareMachine(net)
+    crm = here.start_application()
+    for command in _readme(net)[:3]:
+        here.enter(command)
+    here.wait_until_protected()
+    crm.sql(_SCANS)
+    here.wait_for(f"[ $({_PSS_MB}) -le 260 ]")
+    sampling = f"threefold snapshot >&2 & while kill -0 $! 2>/dev/null; do {_PSS_MB}; sleep 0.1; done; wait $!"
+    peak = max(map(int, re.findall(r"(?m)^\d+$", here.root(sampling))))
+    here.wait_for(f"[ $({_PSS_MB}) -le 260 ]")
+    print(f"at rest {here.root(_PSS_MB)} MB, during a snapshot {peak} MB")
+    assert 260 < peak <= 400
+
+    with crm.uploading():
+        output = here.enter("sudo threefold alerts set --heartbeat http://127.0.0.1:9/beat", fails=True)
+    assert "The services were restarted" in output
+    here.wait_until_protected()
 
 
 def test_services_move_from_pip_and_removal_waits_for_their_release(net: Network) -> None:

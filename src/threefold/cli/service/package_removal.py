@@ -83,7 +83,7 @@ def _wait_obstacle(config: Path, answer: str) -> Refused | None:
         return None
     if config.name == NAME and config.exists():
         name = config.parent
-        hint = f"release them first:\n  sudo threefold down {shlex.quote(str(name))} --release"
+        hint = f"release them first:\n  sudo threefold down {shlex.quote(str(name))} --release --drop-slot"
     else:
         name = config
         hint = f"release them first, on the primary:\n  {_RELEASE_BY_SQL}"
