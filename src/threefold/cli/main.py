@@ -31,10 +31,11 @@ from threefold.cli.shared.invocation import invocation, use_settings, with_sudo_
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.installation import manual_folder
 from threefold.kernel.process_image import unblock_stop_signals
 from threefold.kernel.report import log_event
 
-_EPILOG: Final = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold {verb}"
+_EPILOG: Final = "Documentation: {manual}/tutorial/first-evening.md. Begin with: threefold {verb}"
 
 # The help lists these verbs first, each in one line that needs no knowledge of Threefold.
 _EVERYDAY: Final = {
@@ -101,7 +102,7 @@ def make_app(verb: str = "") -> typer.Typer:
         cls=_Threefold,
         help="Disaster recovery for PostgreSQL: every committed change is on two of three independent object stores "
         "before the commit is confirmed.",
-        epilog=_EPILOG.format(verb="demo" if installed_crm() else "init --help"),
+        epilog=_EPILOG.format(manual=manual_folder(), verb="demo" if installed_crm() else "init --help"),
         no_args_is_help=True,
         pretty_exceptions_enable=False,
         add_completion=not verb,  # its options take 0.2 s to parse, for every verb

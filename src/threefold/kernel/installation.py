@@ -58,6 +58,12 @@ def lasting_python() -> Path:
     return lasting_path(folder / "bin/python") if folder else Path(sys.executable)
 
 
+def manual_folder() -> Path:
+    """Return where a package has the manual. Otherwise it is in the source."""
+    folder = package_folder()
+    return lasting_path(folder / "docs") if folder else Path("docs")
+
+
 def is_on_system_path() -> bool:
     """Decide whether `threefold` starts this installation for every user, also after `sudo`."""
     folder = package_folder()

@@ -197,8 +197,9 @@ def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
     """
     what = "the passphrase does not open" if isinstance(opener, Passphrase) else "the shares do not open"
     typed = passphrases.likely_typing_error(opener.page or opener.text) if isinstance(opener, Passphrase) else ""
+    advice = typed or "it may be mistyped, belong to another system, or have been replaced"
     damaged = "; if it is correct, this copy of the key is damaged: use the copy in another store" if first else ""
-    return WrongOpener(f"{what} the master key", hint=f"check it{typed and ': '}{typed}{damaged}")
+    return WrongOpener(f"{what} the master key", hint=f"check it: {advice}{damaged}")
 
 
 def _record_hmac(record: Mapping[str, Any], keyring: Keyring) -> str:

@@ -34,6 +34,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.words import together
 from threefold.postgres import hosts
+from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import checked_passphrase, refuse_unless_new, store_ports
 from threefold.setup.home import REPLICATION_USER, SUPERUSER, SUPERUSER_FILE
 from threefold.setup.init_database.files import FileChoice, Part, name_from
@@ -122,6 +123,7 @@ def _next_step(folder: Path, settings: Settings, server: ServerFacts) -> list[st
             f"       {IN_COMPOSE_HOWTO}:",
             f"       {compose_up(settings)}",
         ]
+    up += " --service" if systemd_runs() else ""
     return [f"Next:  {up}", "       Without --admin, it only shows what PostgreSQL needs."]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -65,7 +65,8 @@ class FilesOutcome:
         ]
 
     def lines(self) -> list[str]:
-        return [line for each in self.sets for line in (*_set_lines(each), *self._retired_lines(each))]
+        sets = _without_repeated_notes(self.sets)
+        return [line for each in sets for line in (*_set_lines(each), *self._retired_lines(each))]
 
     def _retired_lines(self, found: RecoveredSet) -> list[str]:
         if not found.retired:
@@ -237,6 +238,15 @@ def _paths(settings: Settings) -> dict[str, str]:
         each.name: each.path if each.is_bucket else str(settings.path(Path(each.path)).absolute())
         for each in settings.files
     }
+
+
+def _without_repeated_notes(sets: Iterable[RecoveredSet]) -> Iterator[RecoveredSet]:
+    """Let a set refer to an earlier one that has the same single note, such as that on the owners' numbers."""
+    said: dict[str, str] = {}
+    for each in sets:
+        has_one = each.restored is not None and not (each.error or each.follows) and len(each.notes) == 1
+        first = said.setdefault(each.notes[0], each.name) if has_one else each.name
+        yield each if first == each.name else replace(each, notes=[f"the last note on {first} applies here too"])
 
 
 def _set_lines(found: RecoveredSet) -> list[str]:

@@ -62,7 +62,7 @@ def _keys_hint(given: Sequence[GivenStore]) -> str:
     if not buckets:
         return "give the folder that `threefold up` served, such as OLD/storage/S1"
     pairs = "; ".join(f"{' and '.join(variables_of(each.name))} for {each.address}" for each in buckets)
-    return f"check the addresses and the keys, which are read from {pairs}"
+    return f"check the addresses and the keys; a key that you do not type is read from {pairs}"
 
 
 def _asked(names: set[str], wrong: str | None, troubles: Sequence[Unknown], dialogue: Dialogue) -> str:

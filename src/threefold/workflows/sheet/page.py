@@ -119,7 +119,7 @@ Written on {sheet.date}.</p></header>
 {"" if sheet.postgresql else _INCOMPLETE}<h2>1. Fetch the passphrase and the keys of two stores</h2>
 <table>
 <tr><th>What</th><th>Where it is kept, and who has it</th></tr>
-<tr><td><b>The recovery passphrase</b><br><small>or two of its three shares</small></td><td class="blank"></td></tr>
+<tr><td><b>The recovery passphrase</b><br><small>or two shares, if you have any</small></td><td class="blank"></td></tr>
 {"".join(map(_store, sheet.stores))}</table>
 {_disks_warning(sheet)}<h2>2. Prepare a machine, as root</h2>
 <ul>

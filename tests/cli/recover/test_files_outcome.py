@@ -1,0 +1,14 @@
+"""What `threefold recover` says about several sets of files."""
+
+from pathlib import Path
+
+from threefold.cli.recover.files import FilesOutcome
+from threefold.engine.files.restore_result import Restored
+from threefold.engine.recover.files.file_sets import RecoveredSet
+
+
+def test_a_note_for_two_sets_is_said_once() -> None:
+    notes = {"scans": "new numbers", "keys": "no such user", "uploads": "new numbers"}
+    sets = [RecoveredSet(name, into=Path(name), restored=Restored(), notes=[note]) for name, note in notes.items()]
+    said = [line.strip() for line in FilesOutcome(sets).lines()[1::2]]
+    assert said == ["new numbers", "no such user", "the last note on scans applies here too"]
