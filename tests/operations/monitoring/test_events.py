@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 from dataclasses import asdict, replace
+from datetime import datetime
 
 import pytest
 
@@ -23,6 +24,7 @@ from threefold.kernel.report import discard_event
 from threefold.operations.monitoring import faults, guard_faults
 from threefold.operations.monitoring.event_rules import EventRules
 from threefold.operations.monitoring.fault_log import entry_from
+from threefold.operations.monitoring.fault_times import OUTAGE, FaultTimer
 from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.notifier import Grouping, Notifier
 from threefold.postgres.host_choice import Host, HostState, Role
@@ -84,6 +86,12 @@ class Office:
     def text(self) -> str:
         return self.got["phone"][-1].text
 
+    def stated(self, field: str) -> float:
+        """Return a time of the last message, in seconds of the simulation."""
+        clock, time = self.world.clock, datetime.fromisoformat(self.got["phone"][-1].facts[field])
+        assert f"{time:%H:%M:%S}" in self.text
+        return clock.monotonic() - (clock.now() - time).total_seconds()
+
 
 @pytest.fixture
 def office(world, tmp_path, monkeypatch) -> Office:
@@ -115,6 +123,47 @@ async def test_an_outage_of_the_stores_is_two_messages_whoever_is_first(office, 
     assert sorted(each.facts["fault"] for each in single) == sorted([*expected] * 2)
     assert {each["fault"] for each in end.facts["faults"]} == expected
     assert all(isinstance(end.facts[name], type(value)) for name, value in single[0].facts.items())
+
+
+async def test_the_guards_message_states_when_the_second_store_failed(office) -> None:
+    leader = office.node()
+    leader.cut("S2")
+    await office.after(99)
+    leader.cut("S2", "S3")
+    await office.after(25)
+    office.sender()(SYMPTOM)
+    assert await office.after(3) == ["protection began"]
+    assert 99 <= office.stated("since") <= 105
+
+
+async def test_a_guard_alone_counts_the_time_in_which_commits_waited(office) -> None:
+    office.world.tasks.append(asyncio.create_task(office.world.clock.sleep(1000)))
+    await office.after(100)
+    office.sender()(replace(SYMPTOM, since_s=33))
+    await office.after(3)
+    assert office.stated("since") == 67
+
+
+@pytest.mark.parametrize(("commits", "away"), [(NO_DATABASE, ()), (WAITING, ("S1",)), (WAITING, NAMES)])
+async def test_the_end_states_when_it_was_observed(office, commits, away) -> None:
+    leader = office.node()
+    await office.after(19)
+    office.world.commits = commits
+    leader.cut(*away)
+    await office.after(80)
+    office.world.commits = WAITING
+    leader.cut()
+    assert len(await office.after(100)) == 1
+    assert 19 <= office.stated("since") <= 25
+    assert 99 <= office.stated("at") <= 105
+
+
+@pytest.mark.parametrize(("last_write_s", "start"), [(14, 986), (600, 1000)])
+def test_an_outage_begins_with_the_last_write_unless_the_system_was_idle(last_write_s, start) -> None:
+    timer, stores = FaultTimer(), Finding("stores", Severity.CRITICAL, "", since_s=last_write_s)
+    timer.observe([stores], [stores], 1000)
+    timer.observe([SYMPTOM], [], 1005)
+    assert timer.times(0).starts == {OUTAGE: start}
 
 
 async def test_a_second_store_is_worse_and_one_message_ends_both(office) -> None:

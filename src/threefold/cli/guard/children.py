@@ -44,7 +44,8 @@ async def record() -> None:
         while line := await lines.readline():
             order = json.loads(line)
             periods = tuple(Period(**each) for each in order["periods"])
-            recorder.set_order(Order(periods, order["confirms"], order["refusal"], order.get("is_copy", False)))
+            is_copy, waited_s = order.get("is_copy", False), order.get("waited_s", 0.0)
+            recorder.set_order(Order(periods, order["confirms"], order["refusal"], is_copy, waited_s))
         stop.set()
 
     orders = asyncio.create_task(take_orders())

@@ -90,6 +90,7 @@ class Order:
     confirms: bool = False
     refusal: str = ""
     is_copy: bool = False
+    waited_s: float = 0.0  # for how long commits had waited when the newest period began
 
 
 class Recorder(Protocol):
@@ -148,6 +149,7 @@ class Guard:
         self._going_on: GoingOn = ""
         self._verified = False  # the stores were read since that session began
         self._answered_at = clock.monotonic()
+        self._waited_s = 0.0
         self._logged: dict[str, str] = {}
 
     @property
@@ -172,7 +174,7 @@ class Guard:
             trouble = self._clock.monotonic() - self._answered_at > _UNREACHABLE_S
         unrecorded = self.limit_s < inf and not (self._knowledge.allowed and self._verified)
         needed = trouble or unrecorded or bool(self._periods)
-        order = Order(tuple(self._periods), bool(self._links), refusal, self._is_copy)
+        order = Order(tuple(self._periods), bool(self._links), refusal, self._is_copy, self._waited_s)
         self._recorder.set_order(order if needed else None)
         self._folder.show_life(going_on=bool(self._going_on))
         is_busy = self._links or (self._primary and not refusal and self._policy.waited_s(self._clock.monotonic()))
@@ -339,11 +341,14 @@ class Guard:
         standby = Phrase.SERVER if name == APPLICATION_NAME else f"{Phrase.AGENT} {name}"
         cause = f"{standby} {'did not confirm commits' if reading.real(name) else Phrase.NOT_CONNECTED}"
         self._periods.append(Period(key, self._clock.now().isoformat(timespec="seconds"), cause))
+        self._waited_s = self._policy.waited_s(self._clock.monotonic())
         self._going_on = self._going_on or "limit"
         self._save(lambda: self._folder.keep_periods(self._periods))
         if self._going_on == "limit" and not self._folder.going_on(self._clock.now()):
             self._save(lambda: self._folder.set_going_on("limit"))
-        self._recorder.set_order(Order(tuple(self._periods), confirms=True, is_copy=self._is_copy))
+        self._recorder.set_order(
+            Order(tuple(self._periods), confirms=True, is_copy=self._is_copy, waited_s=self._waited_s)
+        )
         self._report("work goes on unprotected", level="error", cause=cause, hint="threefold status")
 
     async def _drop_ended_links(self) -> None:

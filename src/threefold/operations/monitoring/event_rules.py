@@ -8,19 +8,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from threefold.engine.health.cause_words import plain
-from threefold.engine.health.causes import Event, events_of, is_full_disk, subject_of
+from threefold.engine.health.causes import Event, events_of, interrupts, is_full_disk, subject_of
 from threefold.engine.health.judgement import Setup
 from threefold.kernel.finding import Finding, Severity
 from threefold.operations.monitoring import event_words
 from threefold.operations.monitoring.event_words import CAUSE, Account
 from threefold.operations.monitoring.fault_log import EVENT, FaultEntry, FaultLog, Stage, Telling
+from threefold.operations.monitoring.fault_times import OUTAGE, FaultTimes
 from threefold.operations.monitoring.guard_faults import UNLIMITED
 
-_OUTAGE: Final = "protection"  # the subject of the outage, and the fault in its messages
 _DAY_S: Final = 86400.0
 _WORSE_S: Final = 30.0  # while the processes reconnect, other causes appear for moments
 _OUTLASTS_S: Final = 120.0  # the time that the consequences get to end after their cause
@@ -45,6 +45,7 @@ class View:
     watches: bool = True
     of_production: bool = True
     leads: bool = False
+    times: FaultTimes = field(default_factory=FaultTimes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +56,7 @@ class Step:
     telling: Telling
     since: float
     is_sent: bool = True
+    until: float | None = None  # when the end of the event was observed
 
 
 class EventRules:
@@ -115,7 +117,7 @@ class _Decision:
         return [*self._of_outage(), *self._of_faults(), *self._of_ended_faults()]
 
     def _of_outage(self) -> Iterator[Step]:
-        told = self._told.get(_OUTAGE)
+        told = self._told.get(OUTAGE)
         if told is None:
             if self._outages and any(map(self._is_due, self._lasting_outage)):
                 yield self._outage_step("began", event_words.of_outage(self._events, self._setup), self._members())
@@ -156,7 +158,14 @@ class _Decision:
         endings = [each.finding for each in self._entries.values() if not each.began and each.at >= told.since]
         ended = {fault: text for fault, text in members.items() if fault not in self._lasting}
         still_open = [each for each in self._lasting.values() if each in remaining or event_words.is_grave(each)]
-        yield self._outage_step("over", event_words.of_outage_end(endings, still_open), ended)
+        step = self._outage_step("over", event_words.of_outage_end(endings, still_open), ended)
+        yield replace(step, until=self._outage_end(told))
+
+    def _outage_end(self, told: FaultEntry) -> float | None:
+        """Return when the last fault ended that interrupted the protection. A warning may have lasted longer."""
+        ended = (each for each in self._entries.values() if not each.began and each.at >= told.since)
+        ends = [each.time for each in ended if interrupts(replace(each, began=True).finding)]
+        return max(*ends, self._view.times.outage_seen) if ends else None
 
     def _members(self) -> dict[str, str]:
         """Return the text of each lasting fault that belongs to the outage now."""
@@ -169,7 +178,7 @@ class _Decision:
         return {fault.id for each in (*self._outages, *disks) for fault in each.findings}
 
     def _in_told_outage(self) -> set[str]:
-        told = self._told.get(_OUTAGE)
+        told = self._told.get(OUTAGE)
         return set(dict(told.telling.faults)) if told else set()
 
     def _of_faults(self) -> Iterator[Step]:
@@ -198,7 +207,7 @@ class _Decision:
 
     def _of_ended_faults(self) -> Iterator[Step]:
         """End the events that have no fault left. The end of the outage speaks for those that it has covered."""
-        subjects = {_OUTAGE, *map(subject_of, self._lasting.values())}
+        subjects = {OUTAGE, *map(subject_of, self._lasting.values())}
         for subject, told in self._told.items():
             members = dict(told.telling.faults)
             if subject in subjects or not self._view.watches or not members.keys().isdisjoint(self._lasting):
@@ -209,7 +218,11 @@ class _Decision:
             else:
                 account = Account(plain(ending.text), hint=ending.hint)
             step = self._step(subject, told.finding, "over", account, members)
-            yield replace(step, is_sent=self._in_told_outage().isdisjoint(members))
+            own = (
+                each for each in self._entries.values() if each.fault in members or subject_of(each.finding) == subject
+            )
+            until = max((each.time for each in own), default=None)
+            yield replace(step, is_sent=self._in_told_outage().isdisjoint(members), until=until)
 
     def _is_due(self, fault: Finding) -> bool:
         """Decide whether this process sees a lasting fault that needs an event. An earlier release has sent its own."""
@@ -219,26 +232,32 @@ class _Decision:
 
     def _needs_reminder(self, told: FaultEntry) -> bool:
         interval_s = self._reminder_s if told.critical else self._reminder_s * _WARNING_REMINDERS
-        return self._view.watches and 0 < interval_s <= self._now - (told.happened or told.at)
+        return self._view.watches and 0 < interval_s <= self._now - told.time
 
     def _outage_step(self, stage: Stage, account: Account, members: Mapping[str, str]) -> Step:
-        return self._step(_OUTAGE, Finding(_OUTAGE, Severity.CRITICAL, ""), stage, account, members)
+        return self._step(OUTAGE, Finding(OUTAGE, Severity.CRITICAL, ""), stage, account, members)
 
     def _step(self, subject: str, lead: Finding, stage: Stage, account: Account, members: Mapping[str, str]) -> Step:
         """Build a step. An event keeps its first ``lead`` and time, by which receivers pair its messages."""
         told = self._told.get(subject)
-        starts = [
-            self._entries[each.id].since
-            for each in self._lasting.values()
-            if each.id in members and subject_of(each) not in self._told
-        ]
         severity = Severity.OK if stage == "over" else lead.severity
         lead_id = told.telling.lead if told else lead.id
         return Step(
             Finding(EVENT + subject, severity, account.happened, account.hint),
             Telling(stage, lead_id, account.meaning, tuple(sorted(account.points)), tuple(members.items())),
-            told.since if told else min(starts, default=self._now),
+            told.since if told else self._start(subject, members),
         )
+
+    def _start(self, subject: str, members: Mapping[str, str]) -> float:
+        """Return when a new event began. It was often observed before the first of its faults was logged."""
+        faults = [
+            each.id for each in self._lasting.values() if each.id in members and subject_of(each) not in self._told
+        ]
+        keys = [OUTAGE] if subject == OUTAGE else faults
+        observed = min((self._view.times.starts.get(key, self._now) for key in keys), default=self._now)
+        if previous := self._entries.get(EVENT + subject):
+            observed = max(observed, previous.at)
+        return min([observed, *(self._entries[fault].since for fault in faults)])
 
 
 def _causes(points: frozenset[str]) -> frozenset[str]:

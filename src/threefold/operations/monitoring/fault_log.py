@@ -44,9 +44,14 @@ class FaultEntry:
     sender: str
     pending: tuple[str, ...]
     critical: bool = False  # earlier releases do not record it
-    happened: float = 0.0  # the time of the event, if a wrong clock has dated the previous entry far later
+    happened: float = 0.0  # the observed time, if ``at`` is later: for the end of an event, or after a wrong clock
     in_event: bool = False  # the grouped receivers learn of this fault through an event
     telling: Telling = Telling()
+
+    @property
+    def time(self) -> float:
+        """Return the time that a message states for this entry."""
+        return self.happened or self.at
 
     @property
     def is_event(self) -> bool:

@@ -14,6 +14,7 @@ import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import asdict
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -66,19 +67,21 @@ class LocalLog:
         needed = {*log.newest().values(), *log.entries[-_RECENT_ENTRIES:]}
         self._write(self._log, [asdict(each) for each in log.entries if each in needed or each.pending])
 
-    def show(self, faults: Sequence[Finding]) -> None:
-        """Save the faults of the present outage. Without one, nothing is written after the first call."""
+    def show(self, faults: Sequence[Finding], since: float | None) -> None:
+        """Save the faults of the present outage with its start. Without one, only the first call writes."""
         if faults or self._has_shown:
-            self._write(self._seen, {"at": self._clock.now().timestamp(), "faults": list(map(json_fields, faults))})
+            records = [{**json_fields(each), "since": since} for each in faults]
+            self._write(self._seen, {"at": self._clock.now().timestamp(), "faults": records})
         self._has_shown = bool(faults)
 
-    def seen(self) -> tuple[Finding, ...]:
-        """Return the faults that were shown within the last seconds."""
+    def seen(self) -> tuple[tuple[Finding, ...], float]:
+        """Return the faults that were shown within the last seconds, and the start of their outage, or inf."""
         with suppress(*_UNREADABLE):
             record = json.loads(self._seen.read_bytes())
             if abs(self._clock.now().timestamp() - record.pop("at")) <= _SEEN_HOLDS_S:
-                return from_record(record)["faults"]
-        return ()
+                since = min((float(each["since"]) for each in record["faults"] if each.get("since")), default=inf)
+                return from_record(record)["faults"], since
+        return (), inf
 
     def reserve(self) -> None:
         """Create the log's file while the disk has room."""

@@ -62,7 +62,7 @@ def fault_message(system: str, entry: FaultEntry) -> Message:
 
 def _times(entry: FaultEntry) -> tuple[datetime, datetime]:
     """Return when the fault began, and the time of this entry."""
-    return datetime.fromtimestamp(int(entry.since), UTC), datetime.fromtimestamp(int(entry.happened or entry.at), UTC)
+    return datetime.fromtimestamp(int(entry.since), UTC), datetime.fromtimestamp(int(entry.time), UTC)
 
 
 def _period(entry: FaultEntry) -> str:

@@ -26,6 +26,7 @@ from threefold.operations.monitoring.channels import Channel, deliver
 from threefold.operations.monitoring.event_rules import EventRules, Step, View
 from threefold.operations.monitoring.fault_beacons import SenderLock, read_entries, write_entries
 from threefold.operations.monitoring.fault_log import FaultEntry, FaultLog
+from threefold.operations.monitoring.fault_times import OUTAGE, FaultTimes
 from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.messages import fault_message
 from threefold.operations.monitoring.store_access import StoreAccess
@@ -91,7 +92,7 @@ class Notifier:
         self._view = view
         if self.grouping and view:
             faults = [each for each in view.findings if each.is_fault]
-            self.grouping.local.show(faults if any(map(interrupts, faults)) else [])
+            self.grouping.local.show(faults if any(map(interrupts, faults)) else [], view.times.starts.get(OUTAGE))
             self._read_local()
         if not set(findings.values()) <= set(self._findings.values()):
             self._read_due = -inf
@@ -103,6 +104,7 @@ class Notifier:
         """Send a message at once, without the sender's lock: for news that only this process has. It can repeat one."""
         if not self.channels or finding.is_fault == (finding.id in self.log.open_faults()):
             return
+        began = self._clock.now().timestamp() - (finding.since_s or 0.0)
         if self.grouping:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_URGENT_S):
@@ -111,7 +113,8 @@ class Notifier:
             self._read_local()
             self._add_fault(finding, self._clock.now().timestamp())
             if self.grouping and finding.is_fault:
-                self._add_events(View([*self.grouping.local.seen(), finding], watches=False))
+                seen, since = self.grouping.local.seen()
+                self._add_events(View([*seen, finding], watches=False, times=FaultTimes({OUTAGE: min(since, began)})))
             self._save_local()
             await self._deliver(only_own=True)  # the holder of a lock may be delivering the others
         await self.store_news()
@@ -173,6 +176,8 @@ class Notifier:
             receivers = tuple(sorted(grouped - {receiver_of(replace(step.finding, id=step.telling.lead))}))
             now = self._clock.now().timestamp()
             entry = self.log.next_entry(step.finding, self._clock.new_id(), now, self._sender, receivers)
+            if step.until is not None and step.since <= step.until <= now:  # otherwise the clocks differ
+                entry = replace(entry, happened=step.until)
             hint = as_typed(entry.hint, self.grouping.shell)
             self.log.merge([replace(entry, hint=hint, since=min(step.since, now), telling=step.telling)])
         return bool(steps)

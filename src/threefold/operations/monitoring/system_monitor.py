@@ -33,6 +33,7 @@ from threefold.operations.monitoring import faults, guard_faults, system_metrics
 from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of
 from threefold.operations.monitoring.event_rules import View
+from threefold.operations.monitoring.fault_times import FaultTimer
 from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.heartbeat import Heartbeat
 from threefold.operations.monitoring.loss_watch import LossWatch
@@ -86,6 +87,7 @@ class SystemMonitor:
         self._servers = WritableServers()
         self._state_log = StateLog(report)
         self._debouncer = faults.Debouncer()
+        self._timer = FaultTimer()
         self._evaluated_at = clock.monotonic()
         self._was_not_production = False
         self._went_on = False  # the guard has confirmed commits during the open fault of the protection
@@ -154,7 +156,10 @@ class SystemMonitor:
         lasting = self._debouncer.lasting(findings, self._clock.monotonic(), self.limits.delay_s)
         ids = {each.id for each in findings if each.is_fault}
         reasons = [each for each in state.reasons if each.id not in ids and interrupts(each)]
-        view = View([*reasons, *findings], of_production=self.feed.not_production is None, leads=self._leads())
+        present, now = [*reasons, *findings], self._clock.monotonic()
+        self._timer.observe(present, state.reasons, now)
+        times = self._timer.times(self._clock.now().timestamp() - now)
+        view = View(present, of_production=self.feed.not_production is None, leads=self._leads(), times=times)
         self.notifier.observe(lasting, view)
 
     def samples(self) -> Iterator[Sample]:

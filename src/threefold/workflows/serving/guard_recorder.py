@@ -196,7 +196,9 @@ class GuardRecorder:
             unended = [each for each in order.periods if each.key not in ended]
             if unended and self._has_confirmed and guard_faults.GOES_ON not in notifier.log.open_faults():
                 cause = await self._explained(unended[-1].cause)
-                await notifier.announce(guard_faults.going_on(cause, await self._room()))
+                fault = guard_faults.going_on(cause, await self._room())
+                age = self._clock.now() - datetime.fromisoformat(unended[-1].at)
+                await notifier.announce(replace(fault, since_s=age.total_seconds() + order.waited_s))
             elif order.periods and not unended:
                 left = any(map(self._is_superseded, (each.key for each in order.periods)))
                 await notifier.announce(guard_faults.period_ended(caught_up=not left))
