@@ -20,6 +20,7 @@ from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import systems_folder
 from threefold.cli.shared.output import Output
+from threefold.cli.shared.protect_again import note_services
 from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.words import plural
@@ -57,6 +58,8 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
     if primary:
         note_released(home.config)
+        if removed or facts["released"]:  # a repeated release finds no services
+            note_services(home.folder, were_removed=bool(removed))
         execute(withdraw_open_fork(home.settings), output)
         more_facts, more_lines = _clean_primary(home, primary, given, administrator)
         facts, lines = facts | more_facts, lines + more_lines

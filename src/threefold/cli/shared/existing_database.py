@@ -17,6 +17,7 @@ from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
+from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.engine.guard import process_lock
 from threefold.engine.health.manager import Tool
@@ -28,7 +29,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import Home, admin_option
+from threefold.setup.home import Home
 from threefold.setup.primary_steps import release_refusal, released_names
 from threefold.supervisor.processes import accepts_connections
 from threefold.workflows.guard_process import guard_pid
@@ -136,8 +137,7 @@ async def _unprotected(home: Home, primary: ExistingPrimary) -> list[str]:
         manager, has_slot = await primary.manager(), await primary.has_slot(slot)
     drop = escape(drop_slot(manager, slot)) if manager else f"threefold down {folder} --release --drop-slot"
     role = guard_files(home.settings).role() if primary.dsn == configured_primary(home).dsn else None
-    admin = "" if manager else f" {escape(admin_option(home.folder))}"
-    again = f"To protect them again:  threefold up {folder}{admin}"
+    again = f"To protect them again:  {escape(protect_again(home.folder, is_managed=manager is not None))}"
     return [
         "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
         _NOT_PRODUCTION.get(role, again),

@@ -18,6 +18,7 @@ from threefold.cli.status import check, summary, view
 from threefold.cli.status.accept_loss import accept_loss
 from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
+from threefold.cli.status.released import with_release_as_cause
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
@@ -58,6 +59,7 @@ async def _status(given: StatusOptions) -> None:
                 output.report({}, *view.protection_lines(found, folder))
             else:
                 has_database = stopped and Home(settings.folder, settings).owns_primary
+                found = with_release_as_cause(found, settings, stores_stopped=stopped)
                 output.report({}, *summary.protection_lines(found, folder, has_database=has_database))
 
     async with naming_other_systems(settings), open_for_status(settings, given.opener, ask_opener) as parts:

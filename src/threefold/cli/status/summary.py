@@ -36,7 +36,7 @@ from threefold.operations.status.wording import Line, Tone
 from threefold.postgres.host_choice import Role
 
 # Findings that belong to an outage, and still have a reason or a remedy of their own.
-_ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})
+ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})
 _ENDS_WITHIN_A_MINUTE: Final = re.compile(r"has waited for (\d+ s|1 min)$")
 
 
@@ -147,7 +147,7 @@ def _own_faults(event: Event) -> Iterator[Finding]:
     for each in event.consequences:
         waits_despite_spool = spools and each.kind == "commit-wait"
         is_other_agent = event.origin is Origin.AGENT and each.kind == event.cause.kind
-        if event.origin is None or each.kind in _ALWAYS_SHOWN or is_other_agent or waits_despite_spool:
+        if event.origin is None or each.kind in ALWAYS_SHOWN or is_other_agent or waits_despite_spool:
             yield each
 
 
