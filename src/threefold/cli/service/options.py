@@ -149,7 +149,8 @@ class RestartOptions(Options, work="run:restart"):
     """Restart the running services one at a time, after an upgrade or a change of the settings.
 
     Commits continue: second processes do the work of the DRaaS server and the files agent meanwhile, and two local
-    stores always answer. The command stops at a service that does not start again.
+    stores always answer. The command restarts nothing if it finds that the settings or a key cannot be read, and
+    stops at a service that does not start again.
 
     [bold]Example:[/] threefold service restart ./dr
     """

@@ -23,6 +23,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.user_shell import calling_shell
 from threefold.kernel.words import plural
 from threefold.service.install import remove_units, restart_in_turn
+from threefold.service.restart_check import refuse_unusable_settings
 from threefold.service.roles import Role, is_bridge, parse_roles
 from threefold.service.storage_service import storage_service
 from threefold.service.sudo import become_root
@@ -90,6 +91,7 @@ def restart(given: RestartOptions) -> None:
     if not running:
         raise BadInput(f"no service of {given.name or 'Threefold'} runs", hint="see: threefold service list")
     become_root()
+    refuse_unusable_settings(unit for unit in units if unit.name in running)
     names = execute(restart_in_turn(running, SystemClock(), output.note), output)
     for shared in (unit for unit in installed_units(SYSTEM_UNITS) if name and unit.system is None):
         output.warn(f"{shared.name} serves all systems, and is restarted only with --all")

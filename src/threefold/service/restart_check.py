@@ -1,0 +1,88 @@
+"""Refuses a restart if a service could not start with the present settings and secrets.
+
+The settings are read with the variables that systemd would give the unit. Where these are unknown, nothing is refused.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.bootstrap.components import primary_of, store_configs
+from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
+from threefold.assembly.settings.sections import load
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.variables_file import read_variables
+from threefold.service.roles import Role
+from threefold.service.system_settings import is_override
+from threefold.service.systemctl import systemctl
+from threefold.service.unit_folder import InstalledUnit
+from threefold.service.units import values_of, variables_of
+
+_NEED_STORES: Final = {Role.PROTECT, Role.UP, Role.FILES, Role.WATCH, Role.STANDBY, Role.SENTINEL}
+# The lines of a unit that can give it a variable, a file or other settings.
+_SOURCE: Final = re.compile(r"^\s*((?:\w*Environment|\w*Credential|Exec|Bind|Root|Mount|PAM)\w*\s*=.*\S)", re.MULTILINE)
+
+
+def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
+    """Raise Refused if one of these units would fail at its start. Only root can read all that they read."""
+    for unit in (each for each in units if each.role in _NEED_STORES):
+        config = _config_of(unit)
+        if config is None or (variables := _variables(unit, config)) is None:
+            continue
+        try:
+            with _only_variables(variables):
+                _read_as_at_start(config, unit.role)
+        except ThreefoldError as error:
+            if not isinstance(error.__context__, PermissionError):  # on NFS, root can have fewer rights than a user
+                message = f"nothing was restarted, because {unit.name} would not start: {error.message}"
+                raise Refused(message, hint=error.hint) from None
+
+
+def _config_of(unit: InstalledUnit) -> Path | None:
+    """Return the unit's settings file, or None if it serves all systems."""
+    words = values_of(unit.text, "ExecStart")
+    if "--config" in words:
+        return Path(words[words.index("--config") + 1])
+    return unit.folder / "threefold.toml" if unit.folder else None
+
+
+def _variables(unit: InstalledUnit, config: Path) -> dict[str, str] | None:
+    """Return the variables of the unit's next start, or None if it can get secrets in a way of the administrator."""
+    file = config.with_suffix(".env")
+    try:
+        sources = set(_SOURCE.findall(systemctl("cat", unit.name)))  # with its drop-ins
+        of_systemd = dict(line.partition("=")[::2] for line in systemctl("show-environment").splitlines())
+        of_file = read_variables(file)
+    except ThreefoldError:
+        return None
+    own = {line for line in _SOURCE.findall(unit.text) if line.startswith(("Environment=", "Exec"))}
+    if sources - own - {f"EnvironmentFile=-{file}"} or any(map(is_override, of_systemd)):
+        return None
+    home = os.path.expanduser(f"~{unit.user or 'root'}")  # noqa: PTH111 - `Path.expanduser` raises for an unknown user
+    return of_systemd | {"HOME": home} | variables_of(unit.text) | of_file
+
+
+def _read_as_at_start(config: Path, role: Role) -> None:
+    settings = load(config)
+    store_configs(settings)
+    if role is Role.PROTECT:
+        primary_of(settings)
+        if opener_of_environment() is None:
+            keyring_from(settings)
+
+
+@contextmanager
+def _only_variables(variables: Mapping[str, str]) -> Iterator[None]:
+    before = dict(os.environ)
+    os.environ.clear()
+    try:
+        os.environ.update(variables)
+        yield
+    finally:
+        os.environ.clear()
+        os.environ.update(before)

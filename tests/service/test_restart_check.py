@@ -1,0 +1,58 @@
+"""`service restart` restarts nothing if a service would not start, judged by the variables of that service."""
+
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from tests.support.service.command import threefold, write_secret
+from tests.support.sites.settings_text import load_good
+from threefold.cli.service import run
+from threefold.cli.service.options import RestartOptions
+from threefold.kernel.errors import Refused
+from threefold.service import restart_check
+from threefold.service.systemctl import UnitState
+
+NEW_STORE = """
+[[store]]
+name = "S4"
+url = "gs://new"
+secret_access_key = "env:NEW_KEY"
+replaces = "S3"
+"""
+
+
+def test_only_a_service_that_would_fail_prevents_the_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    load_good(tmp_path)
+    (units := tmp_path / "units").mkdir()
+    assert threefold("service", "install", tmp_path, "--unit-dir", units).code == 0
+    config = tmp_path / "threefold.toml"
+    config.write_text(config.read_text() + NEW_STORE)
+    monkeypatch.setenv("NEW_KEY", "only in this shell")
+    monkeypatch.setattr(run, "SYSTEM_UNITS", units)
+    monkeypatch.setattr(run, "become_root", lambda: None)
+    monkeypatch.setattr(run, "unit_states", lambda names: dict.fromkeys(names, UnitState("running", runs=True)))
+    monkeypatch.setattr(run, "restart_in_turn", restarts := AsyncMock(return_value=[]))
+
+    def restart(*, of_file: str = "", drop_in: str = "", of_systemd: str = "") -> None:
+        def systemctl(verb: str, unit: str = "") -> str:
+            return (units / unit).read_text() + drop_in if verb == "cat" else of_systemd
+
+        write_secret(tmp_path / "threefold.env", f"THREEFOLD_PASSPHRASE=words\n{of_file}")
+        monkeypatch.setattr(restart_check, "systemctl", systemctl)
+        run.restart(RestartOptions(every=True))
+
+    with pytest.raises(Refused, match="NEW_KEY is not set"):
+        restart(drop_in="MemoryMax=1G")
+    assert restarts.await_count == 0
+
+    monkeypatch.delenv("NEW_KEY")
+    restart(of_file="NEW_KEY=x")
+    restart(of_systemd="NEW_KEY=x")
+    for line in ("Environment=NEW_KEY=x", "EnvironmentFile=/etc/keys", "LoadCredential=key", "ExecStart=/bin/wrapper"):
+        restart(drop_in=line)
+    assert restarts.await_count == 6
+
+    config.write_text("[system")
+    with pytest.raises(Refused, match="nothing was restarted"):
+        restart()
