@@ -111,6 +111,12 @@ class Store(Section):
         return urlsplit(self.url if self.is_sftp else self.endpoint or "").hostname or ""
 
     @property
+    def address(self) -> str:
+        """Describe where the store is, for people."""
+        server = urlsplit(self.endpoint or "").netloc.rpartition("@")[2]
+        return f"{self.url} at {server}" if server else self.url
+
+    @property
     def secret(self) -> str | None:
         """Return the reference to the secret that opens the store; None for the machine's own identity."""
         return self.secret_access_key or self.private_key or self.password

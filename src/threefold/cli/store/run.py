@@ -11,7 +11,9 @@ from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components, named_stores
 from threefold.assembly.bootstrap.guard import refuse_on_copy
+from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET
 from threefold.assembly.bootstrap.upkeep import renewal_of
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.words import moment, table
 from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StatusOptions
 from threefold.kernel.errors import BadInput, Unavailable
@@ -20,7 +22,7 @@ from threefold.kernel.rate_limit import rate_of
 from threefold.kernel.words import plural, size
 from threefold.operations.integrity.evidence import of_scrub
 from threefold.operations.integrity.review import record_failed_run, review
-from threefold.operations.upkeep.inventory import Inventory, take_inventory
+from threefold.operations.upkeep.inventory import Inventory, StoreStatus, take_inventory
 from threefold.operations.upkeep.listing import StoreListing
 from threefold.operations.upkeep.renew import RenewalResult
 from threefold.operations.upkeep.score import FORMULA
@@ -126,7 +128,7 @@ async def status(given: StatusOptions) -> None:
         "score_formula": FORMULA,
         "without_log": list(statuses.uninitialised),
     }
-    given.output.result(facts, *_status_tables(inventory, roles), *_without_log(statuses))
+    given.output.result(facts, *_status_tables(inventory, roles, given.settings), *_without_log(statuses))
 
 
 def _without_log(statuses: StoreStatuses) -> list[str]:
@@ -171,7 +173,7 @@ def _roles(parts: Components) -> dict[str, str]:
     return roles
 
 
-def _status_tables(inventory: Inventory, roles: Mapping[str, str]) -> list[Table | str]:
+def _status_tables(inventory: Inventory, roles: Mapping[str, str], settings: Settings) -> list[Table | str]:
     has_files = any(each.holds.get("files", StoreListing()).objects for each in inventory.stores)
     purposes = ("log", "wal", "packs", "manifests", *(["files"] if has_files else []))
     rows = table(
@@ -201,10 +203,19 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str]) -> list[Table
             f"{each.today.p99_ms:.1f} ms",
             f"{score.score:.0f}" if score else "",
         )
-    troubles = []
-    for each in inventory.stores:
-        if each.trouble:
-            troubles.append(f"[red]{each.name} could not be listed completely:[/] {escape(each.trouble)}")
-        if each.trouble and each.hint:
-            troubles.append(f"hint: {escape(each.hint)}")
-    return [rows, *troubles, last_scrub(inventory.scrub), f"Score: {FORMULA}, over 30 days."]
+    addresses = {store.name: store.address for store in settings.store if not store.url.startswith(UNKNOWN_BUCKET)}
+    troubles = [line for each in inventory.stores if each.trouble for line in _trouble(each, addresses.get(each.name))]
+    score_note = "The score rates answers, speed and damage over 30 days; 100 is the best."
+    return [rows, *troubles, last_scrub(inventory.scrub), score_note]
+
+
+def _trouble(store: StoreStatus, address: str | None) -> list[str]:
+    """Say why a store could not be listed, where it is, and what to do."""
+    reason = store.trouble if store.trouble.startswith(store.name) else f"{store.name}: {store.trouble}"
+    cause = f" ({store.cause})" if store.cause else ""
+    hint = store.hint or "check its server, and the network to it"
+    return [
+        f"[red]{escape(reason + cause)}[/], so its counts are incomplete.",
+        escape(f"  address: {address or 'unknown'}"),
+        escape(f"  hint: {hint}"),
+    ]

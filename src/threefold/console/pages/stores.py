@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from urllib.parse import urlsplit
 
 from starlette.responses import Response
 
@@ -52,11 +51,9 @@ def rows_of(settings: Settings, status: ProtectionStatus | None) -> list[StoreRo
             state = store_state(line, seen, status.leader if status else None, lives=lives)
         reported = line if lives and state.tone is not Tone.UNKNOWN else None
         reason = (seen.reason if seen else "") or (reported.reason if reported else "")
-        host = urlsplit(store.endpoint or "").netloc.rpartition("@")[2]
-        address = f"{store.url} at {host}" if host else store.url
         write_ms = reported.p50_ms if reported and state.tone is not Tone.BAD else 0.0
         plain = replace(state, lead=store_words(state))
-        rows.append(StoreRow(store.name, store.provider, address, plain, reason, write_ms))
+        rows.append(StoreRow(store.name, store.provider, store.address, plain, reason, write_ms))
     return rows
 
 

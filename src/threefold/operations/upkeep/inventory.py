@@ -31,6 +31,7 @@ class StoreStatus:
     holds: dict[str, StoreListing] = field(default_factory=dict)
     trouble: str = ""  # why its listing is incomplete
     hint: str = ""  # what makes it answer again, if that is known
+    cause: str = ""  # the operating system's error, if it cannot be reached
     found: Mapping[str, int] = field(default_factory=dict)  # counts of the last scrub: missing, damaged, mended
     today: Tally = field(default_factory=Tally)
     score: Score | None = None
@@ -81,6 +82,7 @@ async def _measure_latency(store: ObjectStore, status: StoreStatus) -> None:
     for _ in range(_LATENCY_SAMPLES):
         answer = await store.read(object_keys.FORMAT)
         status.hint = answer.hint if isinstance(answer, Unknown) else ""
+        status.cause = answer.cause if isinstance(answer, Unknown) else ""
 
 
 async def _add_holdings(

@@ -27,9 +27,10 @@ ranges and to ranges past the end count as "shorter than that".
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from threefold.storage.stores import hints
 
@@ -45,6 +46,7 @@ _OTHER_REASONS = {
     "token request": "returned no access token",
 }
 _TRANSPORT = re.compile(r"HttpError \{\s*kind: (\w+)")
+_OS_ERROR = re.compile(r"\bOs \{\s*code: (\d{1,4}),")
 _TRANSPORT_REASONS = {
     "Timeout": SILENT,
     "Connect": _NOT_REACHED,
@@ -62,6 +64,7 @@ class Failure:
     status: int = 0
     code: str = ""
     hint: str = ""  # how the user can solve it
+    cause: str = field(default="", compare=False)  # the operating system's error
 
     @property
     def absent(self) -> bool:
@@ -121,7 +124,9 @@ def not_connected(error: OSError) -> Failure:
         return Failure(reason, hint=hint)
     if isinstance(error, ssl.SSLError):
         return Failure("does not speak TLS", hint=hints.NO_TLS)
-    return Failure(SILENT if isinstance(error, TimeoutError) else _NOT_REACHED)
+    # asyncio replaces the text of an error by the address. The errors of the resolver have negative numbers.
+    cause = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or ""
+    return Failure(SILENT if isinstance(error, TimeoutError) else _NOT_REACHED, cause=cause)
 
 
 def failure_of(error: Exception) -> Failure:
@@ -142,7 +147,9 @@ def failure_of(error: Exception) -> Failure:
     transport = _TRANSPORT.search(debug)
     if transport is not None:
         reason, hint = hints.of_connection(debug)
-        return Failure(reason or _TRANSPORT_REASONS.get(transport[1], "closed the connection early"), hint=hint)
+        reason = reason or _TRANSPORT_REASONS.get(transport[1], "closed the connection early")
+        number = _OS_ERROR.search(debug)
+        return Failure(reason, hint=hint, cause=os.strerror(int(number[1])) if number else "")
     for words, reason in _OTHER_REASONS.items():
         if words in text:
             return Failure(reason, 301 if "redirect" in words else 0)

@@ -445,7 +445,7 @@ class RemoteStore:
         if failure.full:
             return Full(f"{self._name} {failure.reason}", failure.hint)
         kind = Unreadable if failure.damaged else Throttled if failure.throttled else Unknown
-        return kind(f"{self._name} {failure.reason}", failure.hint)
+        return kind(f"{self._name} {failure.reason}", failure.hint, cause=failure.cause)
 
 
 async def _responds(client: S3Store | GCSStore | AzureStore, ports: Collection[int], key: str, seconds: float) -> bool:

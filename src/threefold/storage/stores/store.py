@@ -41,6 +41,7 @@ class Unknown:
 
     reason: str
     hint: str = field(default="", compare=False)  # the setting or step that solves the problem, if known
+    cause: str = field(default="", compare=False, kw_only=True)  # the system's error, such as "Connection refused"
 
 
 @dataclass(frozen=True, slots=True)
