@@ -13,7 +13,7 @@ import tomlkit
 from threefold.assembly.settings.sections import load_tables
 from threefold.assembly.settings.toml_tables import off_paths, with_key, without_off
 from threefold.kernel import text_file
-from threefold.kernel.atomic_file import owner_of, replace_file
+from threefold.kernel.atomic_file import Owner, owner_of, replace_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.toml_text import parse_toml
 from threefold.setup.from_stores.review import GROUPS
@@ -34,11 +34,11 @@ def change_settings(config: Path, text: str, secrets: Mapping[str, str]) -> None
     replace_settings(config, text)
 
 
-def store_secret(config: Path, path: str, secret: str) -> None:
+def store_secret(config: Path, path: str, secret: str, owner: Owner | None = None) -> None:
     """Write a private file next to the settings, for their owner: under sudo, that is not root. Raises BadInput."""
     file = config.resolve().parent / path
     try:
-        owner = owner_of(file) or owner_of(file.parent) or owner_of(config)
+        owner = owner or owner_of(file) or owner_of(file.parent) or owner_of(config)
         if not file.parent.exists():
             file.parent.mkdir(mode=0o700)
             if owner is not None and os.geteuid() == 0:

@@ -18,8 +18,10 @@ from threefold.assembly.bootstrap.in_use import fingerprints
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.no_credentials import (
     StoreWithoutCredentials,
+    credential_hint,
     how_to_give,
     key_variables,
+    keys_to_enter,
     lacks_credentials,
     missing_identity,
 )
@@ -193,7 +195,7 @@ def open_configured(settings: Settings, config: StoreConfig) -> ObjectStore:
     """Open a store of `store_configs` without connecting. Raises BadInput."""
     store = next(each for each in settings.store if each.name == config.name)
     if lacks_credentials(settings, store):
-        return StoreWithoutCredentials(store.name, f"give them: {how_to_give(settings, store)}")
+        return StoreWithoutCredentials(store.name, credential_hint(settings, store))
     if hint := missing_identity(config):
         return StoreWithoutCredentials(store.name, hint)
     return open_store(config)
@@ -239,7 +241,12 @@ def config_of(settings: Settings, store: Store) -> StoreConfig:
 def _credential(settings: Settings, store: Store, reference: str | None) -> str | None:
     if reference is None:
         return None
-    return "" if lacks_credentials(settings, store) else settings.secret(reference)
+    try:
+        return "" if lacks_credentials(settings, store) else settings.secret(reference)
+    except BadInput as error:
+        if reference in keys_to_enter(settings, store).values():
+            error.hint = f"enter the key of {store.name}: {how_to_give(settings, store)}"
+        raise
 
 
 def conninfo_of(settings: Settings, dsn: str, **more: str) -> str:

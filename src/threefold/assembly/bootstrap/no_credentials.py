@@ -6,6 +6,7 @@ Such a store gets no request, also none with the machine's own identity. Every a
 from __future__ import annotations
 
 import os
+import re
 import shlex
 from collections.abc import Sequence
 from contextlib import suppress
@@ -19,6 +20,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.notes import StoreAway
+from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY, identity_of
 from threefold.storage.stores.store import Unknown
@@ -30,6 +32,22 @@ def lacks_credentials(settings: Settings, store: Store) -> bool:
     with suppress(ThreefoldError):  # a missing file is an error of its own
         reference = store.secret or ""
         return reference.startswith("file:") and not settings.secret_bytes(reference).strip()
+    return False
+
+
+def keys_to_enter(settings: Settings, store: Store) -> dict[str, str]:
+    """Return the references of a replacing store that lead to nothing yet, for which `store replace` asks."""
+    if not store.replaces or store.is_served_here:
+        return {}
+    return {key: reference for key, reference in store.references.items() if _is_unset(settings, reference)}
+
+
+def _is_unset(settings: Settings, reference: str) -> bool:
+    kind, _, name = reference.partition(":")
+    if kind == "env":
+        return name not in os.environ
+    with suppress(OSError):  # this user may not look, which is reported where the secret is read
+        return bool(re.fullmatch(r"secrets/[\w.-]+", name)) and not (settings.folder / name).exists()
     return False
 
 
@@ -68,9 +86,24 @@ def store_argument(store: Store, *, ca_file: str = "") -> str:
 
 def how_to_give(settings: Settings, store: Store) -> str:
     """The command that adds the credentials to the folder."""
+    if keys_to_enter(settings, store):
+        return f"threefold store replace {store.replaces} --dry-run"
     address = f"URL?name={store.name}" if store.url.startswith(UNKNOWN_BUCKET) else store_argument(store)
     folder = Path(settings.folder).absolute()
     return shlex.join(["threefold", "init", str(folder), "--from-stores", "--store", address])
+
+
+def credential_hint(settings: Settings, store: Store) -> str:
+    """Say what to do about a store without credentials, which after a recovery is usually lost."""
+    if any(each.replaces == store.name for each in settings.store):
+        return f"to follow its replacement: threefold store replace {store.name}"
+    return f"if it is lost, see {REPLACE_PAGE}. Else give its key: {how_to_give(settings, store)}"
+
+
+def stores_without_key(settings: Settings) -> list[Store]:
+    """Return the stores that lack credentials, and have no successor in the settings."""
+    replaced = {store.replaces for store in settings.store}
+    return [store for store in settings.store if store.name not in replaced and lacks_credentials(settings, store)]
 
 
 def credential_warnings(settings: Settings) -> list[str]:
@@ -78,15 +111,16 @@ def credential_warnings(settings: Settings) -> list[str]:
         StoreAway(
             f"{store.name} has no credentials, and is not used. To give them: {how_to_give(settings, store)}"
         ).about(store.name)
-        for store in settings.store
-        if lacks_credentials(settings, store)
+        for store in stores_without_key(settings)
     ]
 
 
 def credential_remedies(settings: Settings) -> list[str]:
-    """Say only how to give each missing key, for a command whose report names the fault."""
-    lacking = (store for store in settings.store if lacks_credentials(settings, store))
-    return [f"To use {store.name} again, give its key:  {how_to_give(settings, store)}" for store in lacking]
+    """Say only what to do about each missing key, for a command whose report names the fault."""
+    return [
+        f"If {store.name} is lost, see {REPLACE_PAGE}. Else give its key:  {how_to_give(settings, store)}"
+        for store in stores_without_key(settings)
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +132,7 @@ class StoreWithoutCredentials:
 
     @property
     def _answer(self) -> Unknown:
-        return Unknown(f"{self.name} has no credentials", self.hint)
+        return Unknown(f"{self.name} {NO_CREDENTIALS}", self.hint)
 
     async def create(self, key: str, body: bytes) -> Unknown:
         del key, body

@@ -214,7 +214,8 @@ class _File(BaseSettings):
                 raise BadInput(
                     f"the environment variable {rest} is not set",
                     hint=text_file.invisible_hint(rest)
-                    or f"the settings in {self.folder.absolute()} refer to {reference}",
+                    or f"set it, or replace {reference} by file:PATH in the settings in {self.folder.absolute()}. "
+                    "Services read their variables from the .env file that is named like the settings",
                 )
             return os.fsencode(value)
         hint = f"the settings refer to {reference}; relative paths start at {self.folder or '.'}"

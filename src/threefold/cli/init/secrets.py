@@ -13,7 +13,7 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
+from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, store_argument, stores_without_key, variables_of
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import secrets_of
 from threefold.assembly.settings.store import Store
@@ -40,6 +40,7 @@ class SecretQuestions:
     def __init__(self, config: Path, dialogue: Dialogue, output: Output) -> None:
         self.given: list[str] = []
         self.stores: list[str] = []
+        self.lost: list[str] = []  # the stores whose key the user has declined to give
         self._config = config
         self._dialogue = dialogue
         self._output = output
@@ -58,10 +59,8 @@ class SecretQuestions:
     def for_stores(self) -> None:
         """Complete each store without a key, unless the settings already have its successor."""
         settings = load(self._config)
-        replaced = {store.replaces for store in settings.store}
-        for store in settings.store:
-            if store.name not in replaced and lacks_credentials(settings, store):
-                self._complete_store(settings, store)
+        for store in stores_without_key(settings):
+            self._complete_store(settings, store)
 
     def for_role(self, *, asks: bool) -> None:
         """Take the old password of Threefold's own role, for a user who cannot have a new one set."""
@@ -133,6 +132,8 @@ class SecretQuestions:
         with _without_variables(variables_of(store.name)):
             for _ in range(_KEY_ATTEMPTS):
                 if not self._agrees(f"Do you have the key of store {store.name}? Answer no if that store is lost."):
+                    if self._dialogue.interactive:
+                        self.lost.append(store.name)
                     return
                 if self._add(store_argument(store) if has_address else self._asked_address(store), self._dialogue):
                     return

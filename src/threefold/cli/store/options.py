@@ -18,9 +18,9 @@ Rate = Annotated[
 class ReplaceOptions(KeyOptions, work="replace:replace"):
     """Wait until a new store has replaced an old one, while commits continue.
 
-    First add the new store to the settings: a [[store]] with a new name and replaces = "S3". Then restart `threefold
-    protect`: it copies the data and switches to the new store. This command shows the progress. The old store may
-    already be lost.
+    First add the new store to the settings: a [[store]] with a new name and replaces = "S3". Test it with --dry-run,
+    which asks for its key if that is missing. Then restart `threefold protect`: it copies the data and switches to the
+    new store. This command shows the progress. The old store may already be lost.
 
     [bold]Example:[/] threefold store replace S3 --dry-run
     """

@@ -14,6 +14,11 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components, named_stores
 from threefold.assembly.bootstrap.guard import refuse_on_copy
+from threefold.assembly.settings.sections import load
+from threefold.cli.init.restart import restart_lines
+from threefold.cli.init.terminal import dialogue_of_process
+from threefold.cli.shared.common import execute
+from threefold.cli.store.new_key import complete_new_store
 from threefold.cli.store.options import ReplaceOptions
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine
 from threefold.engine.health.wake_up import current_leader
@@ -23,10 +28,12 @@ from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.words import duration, size
 from threefold.operations.upkeep.listing import holdings
+from threefold.service.folder_services import running_services
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
+from threefold.storage.quorum.store_status import REPLACE_PAGE
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT, Unknown
 from threefold.workflows.checks.site_stores import site_finding
@@ -36,21 +43,23 @@ _POLL_INTERVAL_S: Final = 2.0
 _POLLS_PER_COUNT: Final = 5
 
 
-async def replace(given: ReplaceOptions) -> None:
+def replace(given: ReplaceOptions) -> None:
     refuse_on_copy(given.settings, "store replace")
     named = named_stores(given.settings)
     if not named.joining or named.leaving != given.store:
         raise BadInput(
             f"no store in these settings replaces {given.store}",
-            hint=f'add a [[store]] with a new name and replaces = "{given.store}", and restart `threefold protect`',
+            hint=f'add a [[store]] with a new name and replaces = "{given.store}", as in {REPLACE_PAGE}',
         )
     if given.dry_run and given.abandon:
         raise BadInput("--dry-run and --abandon cannot be combined", hint="use only one of them")
     at_site = site_finding(given.settings)
     if at_site and at_site.is_fault and not given.abandon:
         given.output.warn(escape(f"after this replacement, {at_site.text}\nhint: {at_site.remedy}"))
+    if complete_new_store(given.config, given.settings, dialogue_of_process(), given.output):
+        given.settings = load(given.config)
     work = _dry_run if given.dry_run else _abandon if given.abandon else _follow
-    await work(given, named)
+    execute(work(given, named), given.output)
 
 
 def stage(named: ConfiguredStores, membership: Membership) -> str:
@@ -208,6 +217,7 @@ async def _dry_run(given: ReplaceOptions, named: ConfiguredStores) -> None:
         f"{named.joining} passes all tests (a create takes {probed.create_p50 * 1000:.0f} ms). "
         f"{size(left)} must be copied.",
         f"`threefold protect` with these settings copies them, and then {named.joining} replaces {named.leaving}.",
+        *(restart_lines(given.settings) if running_services(given.settings.folder) else ()),
     )
 
 

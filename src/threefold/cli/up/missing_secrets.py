@@ -5,13 +5,16 @@ from __future__ import annotations
 import os
 import re
 
-from threefold.assembly.bootstrap.no_credentials import lacks_credentials
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.no_credentials import credential_remedies, credential_warnings, lacks_credentials
 from threefold.assembly.settings.toml_tables import OFF
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.question import may_ask
 from threefold.kernel import text_file
 from threefold.setup.from_stores.successor import is_new
 from threefold.setup.home import Home
+from threefold.storage.quorum.store_status import REPLACE_PAGE
 from threefold.supervisor.up_lock import AS_SERVICE, is_free
 
 
@@ -22,6 +25,7 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
     person reads.
     """
     if given.stores_only or AS_SERVICE in os.environ or not _may_lack_secrets(home):
+        _warn_of_stores(home, given)
         return home
     from threefold.cli.init.restart import restart_lines  # noqa: PLC0415 - a complete folder does not need these
     from threefold.cli.init.secrets import SecretQuestions  # noqa: PLC0415
@@ -40,7 +44,18 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
         questions.for_role(asks=not given.admin)
     if is_running and (questions.given or questions.stores):
         given.output.warn("\n".join(restart_lines(home.settings)))
-    return Home.at(given.folder, new_store=given.new_store)
+    completed = Home.at(given.folder, new_store=given.new_store)
+    if len(questions.lost) == 1:  # a replacement needs both other stores
+        given.output.note(f"going on without {questions.lost[0]}. To replace it later: {REPLACE_PAGE}")
+    else:
+        _warn_of_stores(completed, given)
+    return completed
+
+
+def _warn_of_stores(home: Home, given: UpOptions) -> None:
+    warnings_of = credential_warnings if given.output.shows_details else credential_remedies
+    for warning in warnings_of(home.settings):
+        given.output.warn(escape(warning))
 
 
 def _may_lack_secrets(home: Home) -> bool:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.no_credentials import credential_remedies, credential_warnings
 from threefold.cli.shared.common import execute
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.cli.up.missing_secrets import with_missing_secrets
@@ -35,9 +34,6 @@ def up(given: UpOptions) -> None:
     home = Home.at(given.folder, new_store=given.new_store)
     _check_options(given, home)
     home = with_missing_secrets(home, given)
-    warnings_of = credential_warnings if given.output.shows_details else credential_remedies
-    for warning in warnings_of(home.settings):
-        given.output.warn(escape(warning))
     services = _services_that_run(home, given)
     if given.take_over and (home.owns_primary or not services) and not is_free(home.folder):
         from threefold.cli.up import existing  # noqa: PLC0415 - a slow import

@@ -20,6 +20,7 @@ from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.words import duration, exact_duration
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring.condition import Condition
+from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 
 if TYPE_CHECKING:  # the files agent needs none of what this imports
     from threefold.operations.monitoring.stored_facts import Drills
@@ -100,9 +101,10 @@ def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Find
         return
     for name, problem in problems.items():
         if problem:
-            yield Finding(
-                _STORE + name, Severity.WARNING, f"store {name} is unavailable: {problem}", "threefold store status"
-            )
+            remedy = "threefold store status"
+            if NO_CREDENTIALS in problem:
+                remedy = f"if it is lost, replace it ({REPLACE_PAGE}). Otherwise `{remedy}` says how to give its key"
+            yield Finding(_STORE + name, Severity.WARNING, f"store {name} is unavailable: {problem}", remedy)
         else:
             yield Finding(_STORE + name, Severity.OK, f"store {name} is available again")
     for fault in open_faults:

@@ -19,6 +19,8 @@ from threefold.storage.quorum.requests import Answer, Answers, FanOut, Procedure
 from threefold.storage.stores.store import ABSENT, Unknown
 
 VERSION = 1
+NO_CREDENTIALS = "has no credentials"
+REPLACE_PAGE = "docs/howto/replace-a-store.md"
 NEW_LOG_PAGE = "docs/howto/replace-a-store.md#only-one-store-is-left"
 _GRACE_S = 1.0
 

@@ -188,15 +188,15 @@ def _stores(settings: Settings, silent: Sequence[str], option: str) -> SetupItem
     if len(silent) == 1:  # replacing another store now would leave one copy
         text = (
             f'{silent[0]} does not answer. If it is lost, add a [[store]] with replaces = "{silent[0]}" to the '
-            "settings, and restart Threefold."
+            "settings. Test it, and restart Threefold."
         )
-        command = f"threefold store replace {silent[0]} {option}"
+        command = f"threefold store replace {silent[0]} --dry-run {option}"
     elif len(silent) >= QUORUM:
         text = f"{' and '.join(silent)} do not answer. No store can be replaced until two stores answer."
         command = f"threefold store status {option}"
     elif len(names) > 1:
-        text = f'{risk} Add a [[store]] elsewhere with replaces = "{names[-1]}", and restart Threefold.'
-        command = f"threefold store replace {names[-1]} {option}"
+        text = f'{risk} Add a [[store]] elsewhere with replaces = "{names[-1]}", test it, and restart Threefold.'
+        command = f"threefold store replace {names[-1]} --dry-run {option}"
     page = "docs/howto/replace-a-store.md"
     return SetupItem("stores", "Stores have separate addresses", not command, text, command, page)
 

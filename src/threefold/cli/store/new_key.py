@@ -1,0 +1,87 @@
+"""Asks for the key of the store that replaces another, tests it, and stores it where the services can read it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import tomlkit
+
+from threefold.assembly.bootstrap.components import config_of
+from threefold.assembly.bootstrap.no_credentials import keys_to_enter, variables_of
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.store import SECRET_FILES, Store
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.output import Output
+from threefold.kernel import text_file
+from threefold.kernel.atomic_file import owner_of
+from threefold.kernel.errors import BadInput, Refused
+from threefold.setup.from_stores.given import GivenStore
+from threefold.setup.init_database.dialogue import Dialogue
+from threefold.setup.settings_change import change_settings, store_secret
+from threefold.storage.stores.store import Unknown, Unmarked
+from threefold.workflows.disaster.find_systems import has_system
+
+_PUBLIC: Final = "access_key_id"
+
+
+def complete_new_store(config: Path, settings: Settings, dialogue: Dialogue, output: Output) -> bool:
+    """Get what the new store lacks of its key, and return whether anything was stored. Raises BadInput, Refused."""
+    store = next(each for each in settings.store if each.replaces)
+    missing = keys_to_enter(settings, store)
+    if not missing:
+        return False
+    for other in (each for each in settings.store if each is not store):
+        config_of(settings, other)  # a shell that lacks all variables is not asked for one key
+    dialogue.say(f"{store.name} is {store.address}. Its key will be stored in {config.resolve().parent / 'secrets'}.")
+    entered = {key: _entered(store, key, dialogue) for key in missing}
+    execute(_try(settings, store, entered), output)
+    _keep(config, settings, store, entered)
+    output.note(f"stored the key of {store.name}")
+    return True
+
+
+def _entered(store: Store, key: str, dialogue: Dialogue) -> str:
+    """Read one part of the key from the variable that `init` would read, or from the terminal. Raises BadInput."""
+    key_variable, secret_variable = variables_of(store.name)
+    variable = key_variable if key in {_PUBLIC, "private_key"} else secret_variable
+    is_file = key == "private_key" or (key == "secret_access_key" and store.url.startswith("gs:"))
+    title = key.replace("_", " ")
+    question = f"{store.name}: {'file with the ' * is_file}{title}"
+    answer = os.environ.get(variable) or dialogue.ask(question, secret=key != _PUBLIC and not is_file)
+    if not (answer := text_file.stripped(answer)):
+        raise BadInput(f"the {title} of {store.name} is missing", hint=f"enter it on a terminal, or set {variable}")
+    is_path = is_file and "PRIVATE KEY" not in answer
+    return text_file.read_text(Path(answer).expanduser()).strip() if is_path else answer
+
+
+async def _try(settings: Settings, store: Store, entered: Mapping[str, str]) -> None:
+    """Raise Refused unless the store accepts the key, so that a mistyped one is asked for again."""
+    values = {key: entered.get(key) or settings.secret(reference) for key, reference in store.references.items()}
+    secret = values.get("secret_access_key") or values.get("private_key") or values.get("password")
+    given = GivenStore(store, key_id=values.get(_PUBLIC), secret=secret, key_passphrase=values.get("key_passphrase"))
+    if store.ca_file:
+        given = given.changed(ca_file=settings.path(store.ca_file))
+    answer = await has_system(given.config(), settings.system.name)
+    if isinstance(answer, Unknown) and not isinstance(answer, Unmarked):
+        hint = answer.hint or "check its address in the settings"
+        raise Refused(f"the key is not stored, because {answer.reason}", hint=f"{hint}; then run this command again")
+
+
+def _keep(config: Path, settings: Settings, store: Store, entered: Mapping[str, str]) -> None:
+    """Write the files, and let them replace the unset variables in the settings. Raises BadInput."""
+    # In /etc/threefold, the settings can belong to root, but the master key belongs to the services' user.
+    kind, _, master = settings.keys.master.partition(":")
+    owner = owner_of(settings.path(Path(master))) if kind == "file" else None
+    text = text_file.read_text(config)
+    document: Any = tomlkit.parse(text)
+    table = document["store"][settings.store.index(store)]
+    for key, value in entered.items():
+        reference = store.references[key]
+        if reference.startswith("env:"):  # several systems can share the folder
+            table[key] = reference = f"file:secrets/{settings.system.name}.{store.name}.{SECRET_FILES[key]}"
+        store_secret(config, reference.removeprefix("file:"), value, owner)
+    if (changed := tomlkit.dumps(document)) != text:
+        change_settings(config, changed, {})
