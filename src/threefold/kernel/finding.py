@@ -109,6 +109,7 @@ class Phrase:
     ENDED: Final = "has ended"
     FAILED: Final = "failed"
     PROCESS: Final = "process"
+    STARTED_BEFORE: Final = "has started before a change of"
 
     # Any subject
     UNKNOWN: Final = "unknown whether"

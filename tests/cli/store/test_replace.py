@@ -67,6 +67,8 @@ async def _abandon(stores: dict[str, _Store], monkeypatch: pytest.MonkeyPatch) -
         )
 
     monkeypatch.setattr(ReplaceOptions, "open", opened)
+    monkeypatch.setattr(ReplaceOptions, "settings", None)
+    monkeypatch.setattr(store_replace, "restart_advice", lambda _: "restart it")
     await store_replace._abandon(ReplaceOptions(as_json=True), NAMED)
 
 

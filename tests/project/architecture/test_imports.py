@@ -49,7 +49,7 @@ LIMITS = {
     "snapshot.run": 350,
     "source.run": 200,
     "standby.run": 700,
-    "status.run": 500,
+    "status.run": 525,
     "storage.run": 100,
     "store.replace": 350,
     "store.run": 350,

@@ -10,18 +10,21 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.statuses import status_of
 from tests.support.storage.memory import MemoryStore
 from threefold.assembly.settings.sections import load
 from threefold.cli.shared import common
 from threefold.cli.shared.output import Output
+from threefold.cli.status.summary import protection_lines
+from threefold.engine.health.judgement import degraded
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold.kernel.keys import Keyring
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.upgrade.registration import register
+from threefold.workflows import boot_units
 from threefold.workflows.checks import processes
 from threefold.workflows.checks import receivers as receiver_checks
-from threefold.workflows.status import boot_units
 from threefold.workflows.status.health import setup_of
 from threefold.workflows.status.outside_watch import has_outside_heartbeat, sentinel_hosts
 from threefold.workflows.status.setup_list import Host, SetupItem, as_running, decide
@@ -116,7 +119,7 @@ def test_a_heartbeat_that_the_server_does_not_call_is_no_watch(tmp_path: Path) -
     host = Host(has_outside_heartbeat=True)
     watch = _items(tmp_path, host)["watch"]
     for section, done in (("[alerts]", None), ("[snapshot]", True)):
-        outdated = list(processes._differences("protect", {}, {section: "new"}))
+        outdated = list(processes._differences("protect", {}, {section: "new"}, load(tmp_path / "threefold.toml")))
         assert as_running(watch, outdated, host, tmp_path).done is done
     failing = receiver_checks._finding(receiver_checks.UNDELIVERED, "heartbeat", "HTTP status 404", "")
     assert not as_running(watch, [failing], host, tmp_path).done
@@ -149,6 +152,40 @@ def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkey
     assert setup_of(settings).protect == "sudo systemctl restart threefold-protect@crm"
     monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path / "missing")  # then the units start nothing
     assert setup_of(settings).protect == f"threefold up {tmp_path}"
+
+
+def test_changed_settings_are_one_cause_with_this_users_restart(tmp_path, monkeypatch) -> None:
+    _items(tmp_path, Host())
+    monkeypatch.setattr(boot_units, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path)
+    settings, command = load(tmp_path / "threefold.toml"), f"threefold service restart {tmp_path}"
+
+    def faults():
+        return [next(processes._differences(role, {}, {"[alerts]": "new"}, settings)) for role in ("protect", "watch")]
+
+    def hints() -> list[str]:
+        lines = protection_lines(status_of(assessment=degraded(status_of().assessment, faults())))
+        assert all("a change of" in each for each in lines[::2])
+        return [each.partition("[/] ")[2] for each in lines[1::2]]
+
+    assert hints() == ["restart `threefold protect`", "restart `threefold records watch`"]
+    (tmp_path / "up.lock").touch()
+    assert hints() == ["stop `threefold up` and start it again"]
+    (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
+    assert hints() == [f"run `{command}`"]
+    host = Host(frozenset({"protect"}), has_outside_heartbeat=True, restart=command)
+    assert as_running(_items(tmp_path, host)["watch"], faults(), host, tmp_path).command == command
+
+
+def test_the_restart_of_a_system_without_a_folder_names_it_or_all(tmp_path, monkeypatch) -> None:
+    _items(tmp_path, Host())
+    monkeypatch.setattr(boot_units, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path)
+    monkeypatch.setenv("THREEFOLD_SYSTEMS_DIR", str(tmp_path))
+    settings = load((tmp_path / "threefold.toml").rename(tmp_path / "crm.toml"))
+    for unit, target in (("protect-all", "--all"), ("protect@crm", "crm")):
+        (tmp_path / f"threefold-{unit}.service").touch()
+        assert boot_units.restart_advice(settings) == f"run `threefold service restart {target}`"
 
 
 def test_a_message_names_up_in_a_folder_that_up_runs(tmp_path, capsys) -> None:

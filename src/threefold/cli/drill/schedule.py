@@ -25,6 +25,7 @@ from threefold.kernel.words import duration
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.workflows.boot_units import restart_advice
 
 
 async def schedule(given: ScheduleOptions) -> None:
@@ -33,7 +34,7 @@ async def schedule(given: ScheduleOptions) -> None:
     changes |= {} if given.next_due is None else {"next_due": _day(given.next_due)}
     if changes:
         settings = given.settings = _change_settings(given.config, changes)
-        given.output.note(f"Changed {given.config}. Restart `threefold protect`, whose alert follows the schedule.")
+        given.output.note(f"Changed {given.config}. To make the alert follow it, {restart_advice(settings)}.")
     async with given.open("look") as parts:
         inventory = await archive_of(parts).inventory()
     if inventory.trouble:

@@ -6,6 +6,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 import typer
+from rich.markup import escape
 
 from threefold.assembly.bootstrap import keys
 from threefold.assembly.bootstrap.components import open_parts
@@ -25,6 +26,7 @@ from threefold.operations.upkeep.rewrap import Split
 from threefold.operations.upkeep.verify_keys import Proofs, prove
 from threefold.operations.upkeep.wrapped import copies
 from threefold.setup.create import check_passphrase, new_passphrase
+from threefold.workflows.boot_units import restart_advice
 
 
 async def export(given: ExportOptions) -> None:
@@ -126,7 +128,7 @@ async def _activate(given: RotateOptions) -> None:
     facts = {"in_force": keyring.newest, "before": keyring.key_id, "file": path}
     output.result(
         facts,
-        f"This host uses key [bold]{keyring.newest}[/] from the next epoch on: restart `threefold protect`. "
+        f"This host uses key [bold]{keyring.newest}[/] from the next epoch on: {escape(restart_advice(settings))}. "
         f"Copy {path} to the other hosts again. Data that was encrypted with {keyring.key_id} stays readable.",
     )
 

@@ -18,7 +18,7 @@ from rich.markup import escape
 from threefold.cli.status import view
 from threefold.cli.status.files import COLOURS, gap_lines
 from threefold.cli.status.sites import sites_lines
-from threefold.engine.health.cause_words import plain, what_happened
+from threefold.engine.health.cause_words import plain, what_happened, with_one_restart
 from threefold.engine.health.causes import Event, Origin, events_of
 from threefold.engine.health.commit_wait import WAIT
 from threefold.engine.health.protection import Assessment
@@ -53,7 +53,7 @@ def protection_lines(
         explained = {Origin.SERVICE, Origin.DATABASE} if has_database else {Origin.SERVICE}
         events = tuple(each for each in events if each.origin not in explained)
     lines = [] if events else [view.headline(status)]
-    for event in events:
+    for event in map(with_one_restart, events):
         cause, remedy = _cause(event, assessment), _remedy(event)
         if stopped_folder is not None and event.origin is Origin.STORES:
             cause = "`threefold up` is not running, so its stores do not answer"

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from typing import Final
 
 from threefold.engine.health.causes import Event, Origin
+from threefold.kernel.finding import Phrase
 from threefold.kernel.words import together
 
 # Stored and published texts keep their terms, because other releases and the users' programs read them.
@@ -33,6 +35,7 @@ _PLAIN: Final = (
     (r"is (filling|being filled)", "is receiving its copy"),
 )
 _FAILED_STORE: Final = re.compile(r"([\w.-]+) (does not answer|takes no writes|is unavailable|is full)")
+_OUTDATED: Final = re.compile(rf"`.*` on (?P<host>\S+) {Phrase.STARTED_BEFORE} (?P<changes>.*)")
 _OF_WAITING: Final = re.compile(
     r"^(nobody can save(, and|:) )?(the database is not protected: |the protection is unknown: )?(commits wait: )?"
     r"(work goes on unprotected: |new files are not protected: )?"
@@ -56,6 +59,18 @@ def what_happened(event: Event) -> str:
     if event.origin is Origin.DATABASE and (error := event.cause.text.partition("wait for the stores: ")[2]):
         return plain(f"Threefold cannot query PostgreSQL: {error}")
     return plain(_OF_WAITING.sub("", event.cause.text))
+
+
+def with_one_restart(event: Event) -> Event:
+    """Merge the findings about processes with outdated settings, if one restart ends them all."""
+    if not event.consequences or len({each.remedy for each in event.findings}) > 1:
+        return event
+    found = [match for each in event.findings if (match := _OUTDATED.fullmatch(each.cause))]
+    if len(found) < len(event.findings):
+        return event
+    changes = dict.fromkeys(name for each in found for name in each["changes"].split(", "))
+    cause = f"Threefold on {found[0]['host']} {Phrase.STARTED_BEFORE} {', '.join(changes)}"
+    return Event(replace(event.cause, cause=cause))
 
 
 def _of_stores(event: Event) -> str:

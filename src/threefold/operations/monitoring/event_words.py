@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.engine.health.cause_words import plain, what_happened
+from threefold.engine.health.cause_words import plain, what_happened, with_one_restart
 from threefold.engine.health.causes import ON_OWN_DISK, Event, Origin, is_full_disk, is_symptom
 from threefold.engine.health.judgement import Setup
 from threefold.kernel.finding import Finding, Phrase, Severity
@@ -59,7 +59,7 @@ def of_fault(event: Event) -> Account:
         points |= {point for each in event.findings for point in _STORE_POINTS.get(each.kind, ())}
     consequences = dict.fromkeys(sentence(plain(each.consequence)) for each in event.findings if each.consequence)
     meaning = " ".join(filter(None, [_MEANINGS.get(cause.kind, ""), *consequences]))
-    happened = "; ".join(plain(each.cause).removesuffix(ON_OWN_DISK) for each in event.findings)
+    happened = "; ".join(plain(each.cause).removesuffix(ON_OWN_DISK) for each in with_one_restart(event).findings)
     return Account(happened, meaning, plain(cause.remedy), frozenset(points))
 
 

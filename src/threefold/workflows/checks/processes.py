@@ -13,11 +13,12 @@ from threefold.assembly.bootstrap.in_use import FOLDER, fingerprints
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.keys import Keyring
 from threefold.kernel.version import version
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.operations.upgrade.registration import pid_of, runs_here, started_at
+from threefold.workflows.boot_units import restart_advice
 from threefold.workflows.checks.context import Context
 from threefold.workflows.checks.settings_file import SettingsFile
 
@@ -72,7 +73,8 @@ class SettingsInUse:
             self._compared, self._read_at = present, now
         self._outdated = {process: found for process, found in self._outdated.items() if runs_here(process)}
         own = fingerprints("protect", parts.settings, parts.keyring)
-        return [*_differences("protect", own, fingerprints("protect", settings, keyring)), *self._outdated.values()]
+        changes = _differences("protect", own, fingerprints("protect", settings, keyring), parts.settings)
+        return [*changes, *self._outdated.values()]
 
     def _present(self, file: SettingsFile) -> tuple[Settings, Keyring]:
         """Read the settings, the secrets and the keys as a start would. Raises ThreefoldError."""
@@ -96,19 +98,22 @@ class SettingsInUse:
                 continue
             if started_at(process) + 1 > file.path.stat().st_mtime:  # its environment explains other settings
                 present = {"the master key": present["the master key"]}
-            for each in _differences(process.role, used, present):
+            for each in _differences(process.role, used, present, self._context.settings):
                 found[process] = each
         return found
 
 
-def _differences(role: str, used: Mapping[str, str], present: Mapping[str, str]) -> Iterator[Finding]:
+def _differences(
+    role: str, used: Mapping[str, str], present: Mapping[str, str], settings: Settings
+) -> Iterator[Finding]:
     if changed := [name for name, digest in present.items() if used.get(name) != digest and name != FOLDER]:
-        service = f"`threefold {_COMMANDS.get(role, role)}` on {socket.gethostname()}"
+        verb = _COMMANDS.get(role, role)
+        service = f"`threefold {verb}` on {socket.gethostname()}"
         yield Finding(
             f"{OUTDATED}/{role}",
             Severity.WARNING,
-            f"{service} has started before a change of {', '.join(changed)}",
-            "restart its service, or `threefold up` if that runs it",
+            f"{service} {Phrase.STARTED_BEFORE} {', '.join(changed)}",
+            restart_advice(settings, verb),
             "the change has no effect there",
             min_delay_s=_EDITING_S,
         )

@@ -7,7 +7,7 @@ from shlex import quote
 
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.judgement import Setup
-from threefold.workflows.status.boot_units import enabled_units
+from threefold.workflows.boot_units import enabled_units
 
 
 def setup_of(settings: Settings) -> Setup:

@@ -24,8 +24,8 @@ from threefold.kernel.words import sentence, together
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.stores.address import is_loopback
+from threefold.workflows.boot_units import enabled_units, has_systemd, service_restart
 from threefold.workflows.checks.site_stores import site_finding, stores_at_site
-from threefold.workflows.status.boot_units import enabled_units, has_systemd
 from threefold.workflows.status.outside_watch import has_outside_heartbeat
 
 _THIS_MACHINE: Final = "this machine"
@@ -64,6 +64,7 @@ class Host:
     leader_elsewhere: str = ""
     has_outside_heartbeat: bool | None = False
     watchers: tuple[str, ...] | None = ()
+    restart: str = ""  # the command that restarts the services
 
 
 def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path | None = None) -> list[SetupItem]:
@@ -76,6 +77,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
         leader_elsewhere=leader if leader != socket.gethostname() else "",
         has_outside_heartbeat=has_outside_heartbeat(settings),
         watchers=_watchers(status, leader or socket.gethostname()) if status else None,
+        restart=service_restart(settings),
     )
     drills = status.drills.history if status and status.drills else None
     silent = [store.name for store in status.stores if not store.answers] if status else []
@@ -93,7 +95,7 @@ def as_running(item: SetupItem, faults: Sequence[Finding], host: Host, config: P
     causes = {each.id: each.cause for each in faults}
     if "[alerts]" in causes.get("settings-outdated/protect", ""):
         text = f"A new {'heartbeat' if needs_heartbeat else 'receiver'} is not used until Threefold is restarted."
-        return replace(item, done=None, text=text)
+        return replace(item, done=None, text=text, command=host.restart if host.enabled & {"protect", "up"} else "")
     if needs_heartbeat and "alerts/heartbeat" in causes:
         text = "The heartbeat cannot be called, so a loss of the machine may tell nobody."
         return replace(item, done=None, text=text, command=f"threefold alerts set --config {shlex.quote(str(config))}")

@@ -1,4 +1,4 @@
-"""Finds the units that systemd starts at boot for a system."""
+"""Finds the units that systemd starts at boot for a system, and says how to restart it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from typing import Final
 
 from threefold.assembly.settings.sections import Settings
 
+RESTART_UP: Final = "stop `threefold up` and start it again"
+_SHARED: Final = "threefold-protect-all"
 _STARTED_AT_BOOT: Final = Path("/etc/systemd/system/multi-user.target.wants")
 _SYSTEMD_RUNS: Final = Path("/run/systemd/system")
 
@@ -27,9 +29,27 @@ def enabled_units(settings: Settings) -> dict[str, str]:
             continue
         if _runs_folder(text, settings.folder.resolve()) or _is_system_of_host(settings):
             units[role] = unit
-    if os.path.lexists(_STARTED_AT_BOOT / "threefold-protect-all.service") and _is_system_of_host(settings):
-        units.setdefault("protect", "threefold-protect-all")
+    if os.path.lexists(_STARTED_AT_BOOT / f"{_SHARED}.service") and _is_system_of_host(settings):
+        units.setdefault("protect", _SHARED)
     return units
+
+
+def service_restart(settings: Settings) -> str:
+    """Spell the command that restarts the services of a system that has some."""
+    if enabled_units(settings).get("protect") == _SHARED:
+        return "threefold service restart --all"
+    has_folder = os.path.lexists(settings.folder / "threefold.toml")
+    target = settings.system.name if _is_system_of_host(settings) and not has_folder else str(settings.folder)
+    return f"threefold service restart {shlex.quote(target)}"
+
+
+def restart_advice(settings: Settings, verb: str = "protect") -> str:
+    """Say in a clause how the running `threefold VERB` gets changed settings."""
+    if enabled_units(settings).keys() & {"protect", "up"}:
+        return f"run `{service_restart(settings)}`"
+    if os.path.lexists(settings.folder / "up.lock") and verb not in {"sentinel", "standby"}:
+        return RESTART_UP
+    return f"restart `threefold {verb}`"
 
 
 def _runs_folder(unit: str, folder: Path) -> bool:
