@@ -7,8 +7,10 @@ import pytest
 
 from tests.support.service.command import threefold, write_secret
 from tests.support.sites.settings_text import load_good
+from threefold.assembly.settings.sections import load
 from threefold.cli.service import run
 from threefold.cli.service.options import RestartOptions
+from threefold.cli.store.new_key import _only_in_this_shell
 from threefold.kernel.errors import Refused
 from threefold.service import restart_check
 from threefold.service.systemctl import UnitState
@@ -42,9 +44,13 @@ def test_only_a_service_that_would_fail_prevents_the_restart(tmp_path: Path, mon
         monkeypatch.setattr(restart_check, "systemctl", systemctl)
         run.restart(RestartOptions(every=True))
 
-    with pytest.raises(Refused, match="NEW_KEY is not set"):
+    with pytest.raises(Refused, match="NEW_KEY is not set") as refused:
         restart(drop_in="MemoryMax=1G")
     assert restarts.await_count == 0
+    assert "store replace S3" in refused.value.hint
+    assert str(config) in refused.value.hint
+    monkeypatch.setattr(restart_check, "SYSTEM_UNITS", units)  # that command then stores the shell's value
+    assert _only_in_this_shell(config, load(config).store[-1]) == {"secret_access_key": "only in this shell"}
 
     monkeypatch.delenv("NEW_KEY")
     restart(of_file="NEW_KEY=x")

@@ -16,11 +16,13 @@ from threefold.assembly.bootstrap.components import primary_of, store_configs
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
 from threefold.assembly.settings.sections import load
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.hints import as_typed
+from threefold.kernel.user_shell import calling_shell, naming_settings
 from threefold.kernel.variables_file import read_variables
 from threefold.service.roles import Role
 from threefold.service.system_settings import is_override
 from threefold.service.systemctl import systemctl
-from threefold.service.unit_folder import InstalledUnit
+from threefold.service.unit_folder import SYSTEM_UNITS, InstalledUnit, installed_units
 from threefold.service.units import values_of, variables_of
 
 _NEED_STORES: Final = {Role.PROTECT, Role.UP, Role.FILES, Role.WATCH, Role.STANDBY, Role.SENTINEL}
@@ -40,7 +42,19 @@ def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
         except ThreefoldError as error:
             if not isinstance(error.__context__, PermissionError):  # on NFS, root can have fewer rights than a user
                 message = f"nothing was restarted, because {unit.name} would not start: {error.message}"
-                raise Refused(message, hint=error.hint) from None
+                raise Refused(
+                    message, hint=as_typed(error.hint, naming_settings(calling_shell(config), config))
+                ) from None
+
+
+def services_lack(config: Path, variable: str) -> bool:
+    """Decide whether a service with these settings is known to start without the variable."""
+    for unit in (each for each in installed_units(SYSTEM_UNITS) if each.role in _NEED_STORES):
+        own = _config_of(unit)
+        variables = _variables(unit, own) if own and own.resolve() == config.resolve() else None
+        if variables is not None and variable not in variables:
+            return True
+    return False
 
 
 def _config_of(unit: InstalledUnit) -> Path | None:

@@ -18,6 +18,7 @@ from threefold.cli.shared.output import Output
 from threefold.kernel import text_file
 from threefold.kernel.atomic_file import owner_of
 from threefold.kernel.errors import BadInput, Refused
+from threefold.service.restart_check import services_lack
 from threefold.setup.from_stores.given import GivenStore
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.setup.settings_change import change_settings, store_secret
@@ -31,16 +32,24 @@ def complete_new_store(config: Path, settings: Settings, dialogue: Dialogue, out
     """Get what the new store lacks of its key, and return whether anything was stored. Raises BadInput, Refused."""
     store = next(each for each in settings.store if each.replaces)
     missing = keys_to_enter(settings, store)
-    if not missing:
+    of_shell = _only_in_this_shell(config, store)
+    if not missing and not of_shell:
         return False
     for other in (each for each in settings.store if each is not store):
         config_of(settings, other)  # a shell that lacks all variables is not asked for one key
     dialogue.say(f"{store.name} is {store.address}. Its key will be stored in {config.resolve().parent / 'secrets'}.")
-    entered = {key: _entered(store, key, dialogue) for key in missing}
+    entered = of_shell | {key: _entered(store, key, dialogue) for key in missing}
     execute(_try(settings, store, entered), output)
     _keep(config, settings, store, entered)
     output.note(f"stored the key of {store.name}")
     return True
+
+
+def _only_in_this_shell(config: Path, store: Store) -> dict[str, str]:
+    """Return the parts of the key that are in variables which the installed services would not have."""
+    names = {key: each.removeprefix("env:") for key, each in store.references.items() if each.startswith("env:")}
+    values = {key: text_file.stripped(os.environ.get(name, "")) for key, name in names.items()}
+    return {key: value for key, value in values.items() if value and services_lack(config, names[key])}
 
 
 def _entered(store: Store, key: str, dialogue: Dialogue) -> str:
@@ -71,7 +80,7 @@ async def _try(settings: Settings, store: Store, entered: Mapping[str, str]) -> 
 
 
 def _keep(config: Path, settings: Settings, store: Store, entered: Mapping[str, str]) -> None:
-    """Write the files, and let them replace the unset variables in the settings. Raises BadInput."""
+    """Write the files, and let them replace the variables in the settings. Raises BadInput."""
     # In /etc/threefold, the settings can belong to root, but the master key belongs to the services' user.
     kind, _, master = settings.keys.master.partition(":")
     owner = owner_of(settings.path(Path(master))) if kind == "file" else None
