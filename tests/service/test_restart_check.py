@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.support.service.command import threefold, write_secret
+from tests.support.service.command import write_secret
 from tests.support.sites.settings_text import load_good
 from threefold.assembly.settings.sections import load
 from threefold.cli.service import run
@@ -13,7 +13,11 @@ from threefold.cli.service.options import RestartOptions
 from threefold.cli.store.new_key import _only_in_this_shell
 from threefold.kernel.errors import Refused
 from threefold.service import restart_check
+from threefold.service.roles import Role
+from threefold.service.system_services import system_services
+from threefold.service.system_settings import read_folder
 from threefold.service.systemctl import UnitState
+from threefold.service.units import Runtime, unit_files
 
 NEW_STORE = """
 [[store]]
@@ -27,7 +31,9 @@ replaces = "S3"
 def test_only_a_service_that_would_fail_prevents_the_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     load_good(tmp_path)
     (units := tmp_path / "units").mkdir()
-    assert threefold("service", "install", tmp_path, "--unit-dir", units).code == 0
+    (service,) = system_services(read_folder(tmp_path), [Role.PROTECT], None)
+    for name, text in unit_files(service, Runtime(Path("/usr/bin/python3"), "root", tmp_path, "json")).items():
+        (units / name).write_text(text)
     config = tmp_path / "threefold.toml"
     config.write_text(config.read_text() + NEW_STORE)
     monkeypatch.setenv("NEW_KEY", "only in this shell")

@@ -42,9 +42,8 @@ def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
         except ThreefoldError as error:
             if not isinstance(error.__context__, PermissionError):  # on NFS, root can have fewer rights than a user
                 message = f"nothing was restarted, because {unit.name} would not start: {error.message}"
-                raise Refused(
-                    message, hint=as_typed(error.hint, naming_settings(calling_shell(config), config))
-                ) from None
+                hint = as_typed(error.hint, naming_settings(calling_shell(config), config))
+                raise Refused(message, hint=hint) from None
 
 
 def services_lack(config: Path, variable: str) -> bool:

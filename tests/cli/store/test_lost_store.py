@@ -20,6 +20,8 @@ from threefold.assembly.settings.toml_tables import to_text, with_store
 from threefold.cli.shared.output import Output
 from threefold.cli.store.new_key import complete_new_store
 from threefold.cli.store.run import _trouble
+from threefold.cli.up import missing_secrets
+from threefold.cli.up.options import UpOptions
 from threefold.kernel.errors import BadInput, Refused
 from threefold.operations.monitoring.faults import of_stores
 from threefold.operations.upkeep.inventory import StoreStatus, _measure_latency
@@ -77,6 +79,19 @@ def test_a_store_without_a_key_leads_to_its_replacement(config: Path) -> None:
     assert all("replace-a-store" in each for each in (alert.remedy, remedy))
     add_successor(config, free_port(), "env:NEW")
     assert credential_remedies(load(config)) == credential_warnings(load(config)) == []
+
+
+def test_up_does_not_ask_again_for_the_key_of_a_store_that_was_called_lost(config: Path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(missing_secrets, "may_ask", lambda _: True)
+    monkeypatch.setattr("builtins.input", lambda: "no")
+    monkeypatch.setattr(missing_secrets, "Home", Mock())
+    for name in ("S1_KEY", "S1_SECRET"):
+        monkeypatch.delenv(name, raising=False)
+    home = Mock(config=config, folder=config.parent, settings=load(config))
+    missing_secrets.with_missing_secrets(home, UpOptions(folder=config.parent, admin="postgres"))
+    said = "".join(capsys.readouterr())
+    assert "going on without S1" in said
+    assert "warning" not in said
 
 
 async def test_an_unreachable_store_is_shown_with_its_address_and_error(config: Path, monkeypatch) -> None:

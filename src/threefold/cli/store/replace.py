@@ -14,11 +14,11 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components, named_stores
 from threefold.assembly.bootstrap.guard import refuse_on_copy
+from threefold.assembly.bootstrap.no_credentials import keys_to_enter
 from threefold.assembly.settings.sections import load
 from threefold.cli.init.restart import restart_lines
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import execute
-from threefold.cli.store.new_key import complete_new_store
 from threefold.cli.store.options import ReplaceOptions
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine
 from threefold.engine.health.wake_up import current_leader
@@ -57,10 +57,19 @@ def replace(given: ReplaceOptions) -> None:
     at_site = site_finding(given.settings)
     if at_site and at_site.is_fault and not given.abandon:
         given.output.warn(escape(f"after this replacement, {at_site.text}\nhint: {at_site.remedy}"))
-    if complete_new_store(given.config, given.settings, dialogue_of_process(), given.output):
-        given.settings = load(given.config)
+    _complete_key(given)
     work = _dry_run if given.dry_run else _abandon if given.abandon else _follow
     execute(work(given, named), given.output)
+
+
+def _complete_key(given: ReplaceOptions) -> None:
+    """Get the new store's key, unless it is in files already."""
+    store = next(each for each in given.settings.store if each.replaces)
+    if keys_to_enter(given.settings, store) or any(each.startswith("env:") for each in store.references.values()):
+        from threefold.cli.store.new_key import complete_new_store  # noqa: PLC0415 - a slow import
+
+        if complete_new_store(given.config, given.settings, dialogue_of_process(), given.output):
+            given.settings = load(given.config)
 
 
 def stage(named: ConfiguredStores, membership: Membership) -> str:
@@ -217,7 +226,7 @@ async def _dry_run(given: ReplaceOptions, named: ConfiguredStores) -> None:
         facts,
         f"{named.joining} passes all tests (a create takes {probed.create_p50 * 1000:.0f} ms). "
         f"{size(left)} must be copied.",
-        f"`threefold protect` with these settings copies them, and then {named.joining} replaces {named.leaving}.",
+        f"After a restart, Threefold copies them, and then {named.joining} replaces {named.leaving}.",
         *(restart_lines(given.settings) if running_services(given.settings.folder) else ()),
     )
 
