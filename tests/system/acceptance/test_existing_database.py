@@ -158,7 +158,7 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
         shutil.rmtree(home.storage("S1"))
         async with _up(home, "The storage servers run: S", "--stores-only"):
             assert (await _threefold("list", "--config", home.config))["snapshots"]
-        async with _up(home, "store filled", "--new-store", "S1"):
+        async with _up(home, "store filled", "--new-store", "S1", "--verbose"):
             await primary.sql("CREATE TABLE with_a_new_store ()")
 
 
