@@ -106,6 +106,7 @@ def test_a_receiver_and_a_heartbeat_are_added_later(tmp_path: Path, monkeypatch)
         (Role.PROTECT, "", 1, True, "not in use yet"),
         (Role.PROTECT, "env:MONITOR", 0, False, "give the variable"),
         (Role.UP, "", 0, False, "not in use yet"),
+        (Role.STORES, "", 0, False, "not in use yet"),
     ],
 )
 def test_services_are_restarted_for_a_new_receiver(tmp_path, monkeypatch, role, address, code, restarts, words) -> None:
@@ -118,6 +119,17 @@ def test_services_are_restarted_for_a_new_receiver(tmp_path, monkeypatch, role, 
         monkeypatch.setenv("MONITOR", monitor.url)
         assert words in alerts(folder / "threefold.toml", "set", "--heartbeat", address or monitor.url)
     assert as_root.call_args_list == [call(["service", "restart", str(folder), "--quiet"])] * restarts
+
+
+def test_nothing_is_restarted_beside_a_spool_or_while_the_guard_confirms(tmp_path: Path) -> None:
+    init(tmp_path / "dr")
+    settings = load(tmp_path / "dr/threefold.toml")
+    spool = settings.failover.model_copy(update={"without_quorum": "spool"})
+    assert apply._may_interrupt(settings.model_copy(update={"failover": spool}), {Role.PROTECT})
+    assert not apply._may_interrupt(settings, {Role.PROTECT})
+    (settings.folder / "guard").mkdir(exist_ok=True)
+    apply.guard_files(settings).set_going_on("limit")
+    assert apply._may_interrupt(settings, {Role.PROTECT})
 
 
 @pytest.mark.extra

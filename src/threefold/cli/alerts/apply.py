@@ -9,9 +9,11 @@ from typing import Final
 
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.init.restart import restart_lines
 from threefold.cli.shared.output import Output
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.service.folder_services import running_services
 from threefold.service.roles import Role
@@ -37,12 +39,20 @@ def apply_receivers(before: Settings, settings: Settings, chosen: Unattended, ou
     if any(str(each).startswith("env:") for each in chosen.alerts_keys().values()):
         return [state, "First give the variable to the services:", install, *restart_lines(settings)]
     roles = {unit.role for unit in units_of(folder)}
-    if roles & {Role.UP, Role.CRM}:  # their restart stops the application
+    if _may_interrupt(settings, roles):
         return left
     lines = ["The services were restarted, and use the change."] if _restart(folder, output) else left
     if "alerts" not in before.model_fields_set and Role.WATCH not in roles:
         lines += ["To also get alerts about mass changes:", install]
     return lines
+
+
+def _may_interrupt(settings: Settings, roles: set[Role]) -> bool:
+    """Decide whether a restart can stop the application or its commits, so that the user has to choose its time."""
+    if roles & {Role.UP, Role.CRM, Role.STORES}:
+        return True
+    has_bridge = settings.failover.without_quorum != "spool"
+    return not has_bridge or bool(guard_files(settings).going_on(SystemClock().now()))
 
 
 def _restart(folder: Path, output: Output) -> bool:
