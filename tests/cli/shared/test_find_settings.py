@@ -150,17 +150,32 @@ def _install(units: Path, system: str, arguments: str, python: str = sys.executa
     (units / f"threefold-protect@{system}.service").write_text(text)
 
 
-def test_the_settings_of_the_only_service_are_the_last_choice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _config_of(*words: str) -> Path:
+    app, group = typer.Typer(), typer.Typer()
+    app.add_typer(group, name="store")
+
+    @app.command("status")
+    @app.command("prune")
+    @group.command("status")
+    def command(config: Config = CONFIG) -> Path:
+        return config
+
+    return app(words, prog_name="python -m threefold", standalone_mode=False)
+
+
+def test_only_a_harmless_command_takes_the_settings_of_the_only_service(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(unit_folder, "SYSTEM_UNITS", tmp_path)
     monkeypatch.chdir(tmp_path)
     _install(tmp_path, "foreign", "--config /srv/foreign/threefold.toml", "/opt/other/bin/python")
-    assert _chosen() == (CONFIG, CURRENT_FOLDER)
+    assert _config_of("status") == CONFIG
     _install(tmp_path, "crm", '--config "/srv/my dr/threefold.toml"')
-    assert _chosen() == (Path("/srv/my dr/threefold.toml"), CURRENT_FOLDER)
-    _install(tmp_path, "shop", "--config /etc/threefold/shop.toml")
-    assert _chosen() == (CONFIG, CURRENT_FOLDER)
-    _install(tmp_path, "shop", "--config /srv/shop/threefold.toml")
-    with pytest.raises(BadInput, match="2 folders have settings"):
-        _chosen()
+    assert _config_of("status") == _config_of("store", "status") == Path("/srv/my dr/threefold.toml")
+    with pytest.raises(BadInput) as error:
+        settings(_config_of("prune"), Output())
+    assert "add --config '/srv/my dr/threefold.toml'" in error.value.hint
+    for second in ("/etc/threefold/shop.toml", "/srv/shop/threefold.toml"):
+        _install(tmp_path, "shop", f"--config {second}")
+        assert _config_of("status") == CONFIG
+    (tmp_path / "threefold-protect@shop.service").unlink()
     _write(tmp_path, "near/threefold.toml")
-    assert _chosen() == (Path("near/threefold.toml"), Path("near"))
+    assert _config_of("status") == Path("near/threefold.toml")

@@ -68,9 +68,12 @@ def system_file(name: str) -> Path:
 
 
 def refuse_if_system_not_named(file: Path) -> None:
-    """Ask for --system, by raising BadInput, if the default settings file is missing on a host with systems."""
+    """Ask for an option, by raising BadInput, if the default settings file is missing on a host with systems."""
     if file != Path(NAME) or file.exists():
         return
+    if served := settings_of_services():
+        options = " or ".join(f"--config {shlex.quote(str(each))}" for each in served)
+        raise BadInput(f"{file} not found", hint=f"for what this machine's services protect, add {options}")
     try:
         names = list(system_files())
     except BadInput:
@@ -78,6 +81,13 @@ def refuse_if_system_not_named(file: Path) -> None:
     if names:
         hint = f"add --system NAME; the systems of this host: {_some_of(names)}"
         raise BadInput(f"{file} not found", hint=_or_lost(hint))
+
+
+def settings_of_services() -> list[Path]:
+    """List the settings of the folders that this installation's services run."""
+    from threefold.service.unit_folder import served_settings  # noqa: PLC0415 - rarely needed
+
+    return served_settings()
 
 
 def _or_lost(hint: str) -> str:
@@ -102,15 +112,10 @@ def find_settings(folder: Path) -> Path:
     if os.path.lexists(own):
         return own
     found = sorted(each for each in folder.glob(f"*/{NAME}") if not each.parent.name.startswith("."))
-    return only_settings(found) or own
-
-
-def only_settings(found: list[Path]) -> Path | None:
-    """Return the one settings file that was found, if any. Raises BadInput if there are several."""
     if len(found) > 1:
         names = ", ".join(str(each) for each in found)
         raise BadInput(
             f"{len(found)} folders have settings: {names}",
             hint=f"name one: --config {shlex.quote(str(found[0]))}, or set THREEFOLD_CONFIG",
         )
-    return found[0] if found else None
+    return found[0] if found else own

@@ -27,8 +27,7 @@ Config = Annotated[
     typer.Option(
         "--config",
         "-c",
-        help="The settings file. Default: threefold.toml in this folder, else the only one in a subfolder, else that "
-        "of the services.",
+        help="The settings file. Default: threefold.toml in this folder, else the only one in a subfolder.",
         envvar="THREEFOLD_CONFIG",
         metavar="FILE",
         show_default=False,

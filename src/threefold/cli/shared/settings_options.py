@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Final
 
 import typer
 
-from threefold.cli.shared.find_settings import find_settings, only_settings, system_file
+from threefold.cli.shared.find_settings import find_settings, settings_of_services, system_file
 from threefold.kernel.errors import BadInput
+
+# These do no harm if the user has meant another system, and is only in the wrong folder.
+_WORK_ANYWHERE: Final = frozenset({"status", "check", "list", "snapshot", "drill run", "store status", "alerts test"})
 
 
 def settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
@@ -27,17 +31,17 @@ def settings_file(context: typer.Context, option: typer.CallbackParam, value: Pa
         raise BadInput(f"{' and '.join(named)} exclude each other", hint="give only one of them")
     if system is not None:
         return system_file(system)
-    return _default_settings() if _is_default(context, option) and not every else value
+    return _default_settings(context) if _is_default(context, option) and not every else value
 
 
-def _default_settings() -> Path:
+def _default_settings(context: typer.Context) -> Path:
     """Return the settings in or below the current folder, or else those that this installation's services run."""
     nearby = find_settings(Path())
-    if os.path.lexists(nearby):
+    command = context.command_path.removeprefix(context.find_root().command_path).strip()
+    if os.path.lexists(nearby) or command not in _WORK_ANYWHERE:
         return nearby
-    from threefold.service.unit_folder import served_settings  # noqa: PLC0415 - rarely needed
-
-    return only_settings(served_settings()) or nearby
+    served = settings_of_services()
+    return served[0] if len(served) == 1 else nearby
 
 
 def home_folder(context: typer.Context, argument: typer.CallbackParam, value: Path) -> Path:
