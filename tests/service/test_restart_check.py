@@ -1,5 +1,6 @@
 """`service restart` restarts nothing if a service would not start, judged by the variables of that service."""
 
+import os
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -64,6 +65,13 @@ def test_only_a_service_that_would_fail_prevents_the_restart(tmp_path: Path, mon
     for line in ("Environment=NEW_KEY=x", "EnvironmentFile=/etc/keys", "LoadCredential=key", "ExecStart=/bin/wrapper"):
         restart(drop_in=line)
     assert restarts.await_count == 6
+
+    if os.geteuid() == 0:  # the folder is closed to other users
+        for unit in units.iterdir():
+            unit.write_text(unit.read_text().replace("User=root", "User=nobody"))
+        with pytest.raises(Refused, match="the user nobody cannot read"):
+            restart(of_file="NEW_KEY=x")
+        restart(of_file="NEW_KEY=x", drop_in="SupplementaryGroups=root")
 
     config.write_text("[system")
     with pytest.raises(Refused, match="nothing was restarted"):

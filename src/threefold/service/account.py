@@ -104,13 +104,7 @@ def check_access(services: Sequence[Service], runtime: Runtime, account: Account
 
     Raises BadInput with all paths that the user cannot read, else with one that it cannot write.
     """
-    reads = sorted({path for each in services for path in each.reads})
-    if closed := [path for path in reads if not _may(account, "-r", path)]:
-        for path in closed:
-            if not os.path.exists(path):  # noqa: PTH110 - `Path.exists` raises PermissionError
-                raise BadInput(f"{path} not found", hint="relative paths start at the folder of the settings file")
-        more = f" and {len(closed) - 1} more files" if len(closed) > 1 else ""
-        raise BadInput(f"the user {account.name} cannot read {closed[0]}{more}", hint=_grant(closed, account))
+    check_reads(sorted({path for each in services for path in each.reads}), account)
     writes = {path for each in services for path in (*each.folders, *each.files, *each.data_dirs, *each.disks)}
     for path in sorted({runtime.state_dir, runtime.temporary_dir, runtime.targets_dir, *writes}):
         if _closed_parents(path, account) or (os.path.lexists(path) and not _may(account, "-w", path)):
@@ -119,6 +113,16 @@ def check_access(services: Sequence[Service], runtime: Runtime, account: Account
                 hint=f"use a folder in {runtime.state_dir}, or name the owner with --user; if only Threefold uses this "
                 f"path: {_grant([path], account, '-R')}",
             )
+
+
+def check_reads(reads: Sequence[Path], account: Account) -> None:
+    """Raise BadInput, with the command that corrects it, unless the user can read all these files."""
+    if closed := [path for path in reads if not _may(account, "-r", path)]:
+        for path in closed:
+            if not os.path.exists(path):  # noqa: PTH110 - `Path.exists` raises PermissionError
+                raise BadInput(f"{path} not found", hint="relative paths start at the folder of the settings file")
+        more = f" and {len(closed) - 1} more files" if len(closed) > 1 else ""
+        raise BadInput(f"the user {account.name} cannot read {closed[0]}{more}", hint=_grant(closed, account))
 
 
 def _grant(paths: Sequence[Path], account: Account, *options: str) -> str:

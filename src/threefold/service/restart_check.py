@@ -14,11 +14,13 @@ from typing import Final
 
 from threefold.assembly.bootstrap.components import primary_of, store_configs
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
-from threefold.assembly.settings.sections import load
+from threefold.assembly.settings.sections import Settings, load
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.hints import as_typed
 from threefold.kernel.user_shell import calling_shell, naming_settings
 from threefold.kernel.variables_file import read_variables
+from threefold.postgres.binaries import Account
+from threefold.service.account import check_reads, find_account
 from threefold.service.roles import Role
 from threefold.service.system_settings import is_override
 from threefold.service.systemctl import systemctl
@@ -28,6 +30,7 @@ from threefold.service.units import values_of, variables_of
 _NEED_STORES: Final = {Role.PROTECT, Role.UP, Role.FILES, Role.WATCH, Role.STANDBY, Role.SENTINEL}
 # The lines of a unit that can give it a variable, a file or other settings.
 _SOURCE: Final = re.compile(r"^\s*((?:\w*Environment|\w*Credential|Exec|Bind|Root|Mount|PAM)\w*\s*=.*\S)", re.MULTILINE)
+_RIGHTS: Final = re.compile(r"^\s*((?:User|Group|SupplementaryGroups|AmbientCapabilities)\s*=.*\S)", re.MULTILINE)
 
 
 def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
@@ -38,7 +41,7 @@ def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
             continue
         try:
             with _only_variables(variables):
-                _read_as_at_start(config, unit.role)
+                _read_as_at_start(config, unit)
         except ThreefoldError as error:
             if not isinstance(error.__context__, PermissionError):  # on NFS, root can have fewer rights than a user
                 message = f"nothing was restarted, because {unit.name} would not start: {error.message}"
@@ -80,13 +83,28 @@ def _variables(unit: InstalledUnit, config: Path) -> dict[str, str] | None:
     return of_systemd | {"HOME": home} | variables_of(unit.text) | of_file
 
 
-def _read_as_at_start(config: Path, role: Role) -> None:
+def _read_as_at_start(config: Path, unit: InstalledUnit) -> None:
     settings = load(config)
     store_configs(settings)
-    if role is Role.PROTECT:
+    if account := _plain_account(unit):
+        check_reads([config, *_key_files(settings)], account)
+    if unit.role is Role.PROTECT:
         primary_of(settings)
         if opener_of_environment() is None:
             keyring_from(settings)
+
+
+def _plain_account(unit: InstalledUnit) -> Account | None:
+    """Return the unit's user, unless a drop-in or a capability can give the service other rights."""
+    rights = _RIGHTS.findall(systemctl("cat", unit.name))
+    return find_account(unit.user) if rights == [f"User={unit.user}"] else None
+
+
+def _key_files(settings: Settings) -> list[Path]:
+    """List the files with the stores' keys. A lost store may have none."""
+    references = (each for store in settings.store for each in store.references.values())
+    files = (settings.path(Path(each.removeprefix("file:"))) for each in references if each.startswith("file:"))
+    return list(filter(os.path.exists, files))
 
 
 @contextmanager
