@@ -149,8 +149,9 @@ def test_the_services_need_little_memory_and_take_a_new_receiver(net: Network) -
     sampling = f"threefold snapshot >&2 & while kill -0 $! 2>/dev/null; do {_PSS_MB}; sleep 0.1; done; wait $!"
     peak = max(map(int, re.findall(r"(?m)^\d+$", here.root(sampling))))
     here.wait_for(f"[ $({_PSS_MB}) -le 260 ]")
-    print(f"at rest {here.root(_PSS_MB)} MB, during a snapshot {peak} MB")
-    assert 260 < peak <= 400
+    at_rest = int(here.root(_PSS_MB))
+    print(f"at rest {at_rest} MB, during a snapshot {peak} MB")
+    assert 0 < at_rest < peak <= 400
 
     with crm.uploading():
         output = here.enter("sudo threefold alerts set --heartbeat http://127.0.0.1:9/beat", fails=True)

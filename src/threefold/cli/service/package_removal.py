@@ -83,7 +83,8 @@ def _wait_obstacle(config: Path, answer: str) -> Refused | None:
         return None
     if config.name == NAME and config.exists():
         name = config.parent
-        hint = f"release them first:\n  sudo threefold down {shlex.quote(str(name))} --release --drop-slot"
+        command = f"sudo threefold down {shlex.quote(str(name))} --release --drop-slot"
+        hint = f"end the protection first; omit --drop-slot if you will reinstall:\n  {command}"
     else:
         name = config
         hint = f"release them first, on the primary:\n  {_RELEASE_BY_SQL}"

@@ -41,7 +41,7 @@ def complete_new_store(config: Path, settings: Settings, dialogue: Dialogue, out
     entered = of_shell | {key: _entered(store, key, dialogue) for key in missing}
     execute(_try(settings, store, entered), output)
     _keep(config, settings, store, entered)
-    output.note(f"stored the key of {store.name}")
+    output.note(f"stored the key of {store.name}; the settings refer to its files")
     return True
 
 

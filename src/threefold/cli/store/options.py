@@ -19,7 +19,7 @@ class ReplaceOptions(KeyOptions, work="replace:replace"):
     """Wait until a new store has replaced an old one, while commits continue.
 
     First add the new store to the settings: a [[store]] with a new name and replaces = "S3". Test it with --dry-run,
-    which asks for its key if that is missing. Then restart `threefold protect`: it copies the data and switches to the
+    which asks for its key if that is missing. Then restart Threefold: it copies the data and switches to the
     new store. This command shows the progress. The old store may already be lost.
 
     [bold]Example:[/] threefold store replace S3 --dry-run
@@ -28,7 +28,7 @@ class ReplaceOptions(KeyOptions, work="replace:replace"):
     store: Annotated[str, typer.Argument(help="The store to replace.", metavar="STORE")]
     dry_run: Annotated[
         bool,
-        typer.Option("--dry-run", help="Test the new store, show how much must be copied, and copy nothing."),
+        typer.Option("--dry-run", help="Test the new store, keep its key if that is missing, and copy nothing."),
     ] = False
     abandon: Annotated[
         bool, typer.Option("--abandon", help="Cancel the replacement, if the new store has not taken over yet.")

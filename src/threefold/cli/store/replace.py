@@ -65,7 +65,8 @@ def replace(given: ReplaceOptions) -> None:
 def _complete_key(given: ReplaceOptions) -> None:
     """Get the new store's key, unless it is in files already."""
     store = next(each for each in given.settings.store if each.replaces)
-    if keys_to_enter(given.settings, store) or any(each.startswith("env:") for each in store.references.values()):
+    has_variables = any(each.startswith("env:") for each in store.references.values())
+    if keys_to_enter(given.settings, store) or (has_variables and not given.abandon):
         from threefold.cli.store.new_key import complete_new_store  # noqa: PLC0415 - a slow import
 
         if complete_new_store(given.config, given.settings, dialogue_of_process(), given.output):

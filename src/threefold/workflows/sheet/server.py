@@ -22,7 +22,7 @@ _UNKNOWN_SERVER: Final = Need("PostgreSQL of the old server's major version, whi
 _FIRST_WITH_VERSION_IN_PATH: Final = 18
 _SERVER: Final = """\
 SELECT current_setting('server_version_num')::int / 10000 AS major, rolname::text AS superuser
-  FROM pg_roles WHERE oid = 10"""
+  FROM pg_roles ORDER BY (rolsuper AND rolcanlogin) DESC, oid LIMIT 1"""
 # The view leaves out the settings that the role may not read.
 _SETTINGS: Final = """\
 SELECT name, setting FROM pg_settings
@@ -33,7 +33,7 @@ SELECT name, setting FROM pg_settings
 class ServerFacts:
     """What is known about the protected server. ``major`` is 0 if nothing is.
 
-    ``superuser`` is the role that initdb has created. In a container, it is often not postgres.
+    ``superuser`` is the oldest one that may log in. In a container, it is often not postgres.
     """
 
     major: int = 0
