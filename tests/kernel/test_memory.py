@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import platform
 import subprocess
 import sys
 from pathlib import Path
@@ -74,3 +75,14 @@ def test_a_quiet_process_releases_the_pages_of_libraries_and_can_still_use_them(
 
 def test_the_log_and_the_http_client_load_no_unused_libraries() -> None:
     subprocess.run([sys.executable, "-c", _LEAN], check=True)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has several heaps")
+def test_a_server_with_a_captured_log_has_one_heap() -> None:
+    program = (
+        "import ctypes; from threefold.cli.shared.log_capture import capture_output\n"
+        "with capture_output(): pass\n"
+        "ctypes.CDLL(None).malloc_stats()"
+    )
+    said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stderr
+    assert said.count("Arena ") == 1

@@ -49,8 +49,16 @@ def return_large_blocks() -> None:
     """Make malloc return large freed blocks to the system, for the rest of this long-running process."""
     _mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)
     _mallopt(_M_TRIM_THRESHOLD, _TRIM_THRESHOLD_BYTES)
-    _mallopt(_M_ARENA_MAX, 1)
+    share_one_heap()
     _watch_for_quiet()
+
+
+def share_one_heap() -> None:
+    """Let all later threads use the main heap. Call it before the first thread starts.
+
+    A heap that exists stays in use, and malloc_trim does not return the free memory at its top.
+    """
+    _mallopt(_M_ARENA_MAX, 1)
 
 
 def return_free_pages() -> None:
@@ -75,7 +83,7 @@ def keep_large_blocks() -> None:
         return
     _mallopt(_M_MMAP_THRESHOLD, _MAX_MMAP_THRESHOLD_BYTES)
     _mallopt(_M_TRIM_THRESHOLD, _LARGE_TRIM_THRESHOLD_BYTES)
-    _mallopt(_M_ARENA_MAX, 1)
+    share_one_heap()
 
 
 @cache

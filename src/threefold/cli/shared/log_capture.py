@@ -18,6 +18,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from threefold.assembly import telemetry
+from threefold.kernel.malloc import share_one_heap
 from threefold.kernel.report import log_event
 
 _DRAIN_TIMEOUT_S: Final = 0.5  # a child process that outlives this one keeps the pipe open
@@ -35,6 +36,7 @@ def capture_output() -> Iterator[None]:
     sys.excepthook = lambda *error: log_event("uncaught exception", level="error", exc_info=error)
     threading.excepthook = sys.unraisablehook = _log_uncaught
     faulthandler.enable(original)  # shows where a process hung when the watchdog aborts it
+    share_one_heap()  # the reader is the first thread
     reader = _redirect_descriptor()
     try:
         yield
