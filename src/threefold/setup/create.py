@@ -177,6 +177,8 @@ def building(folder: Path, passphrase: str | None) -> Iterator[Path]:
         # Others may enter the folder itself: PostgreSQL runs as a different user and has to reach its data folder.
         draft.chmod(0o755)
         if folder.exists():
+            if any(folder.iterdir()):
+                raise BadInput(f"something has written into {folder} meanwhile", hint="empty it, or name another")
             folder.rmdir()
         draft.rename(folder)
     except BaseException:

@@ -91,6 +91,7 @@ class LocalLog:
     def _create(self, path: Path) -> None:
         """Create a file with its room, unless it exists. Raises OSError."""
         if not path.exists():
+            self._folder.path.parent.stat()  # a last alert must not bring back a folder that the user has deleted
             self._folder.create()
             with opened(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW) as descriptor:
                 hand_over(path)
