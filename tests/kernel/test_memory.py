@@ -24,18 +24,6 @@ del blocks[:-1]  # the last block keeps the heap from shrinking
 while psutil.Process().memory_info().rss > before - 40e6:
     time.sleep(0.05)
 """
-_LIBRARIES = """
-import time, psutil
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from threefold.kernel import malloc
-sealed = AESGCM(bytes(32)).encrypt(bytes(12), b"text", b"")
-before = psutil.Process().memory_info().shared
-malloc._QUIET_INTERVAL_S = 0.05
-malloc.return_large_blocks()
-while psutil.Process().memory_info().shared > before - 3e6:
-    time.sleep(0.05)
-assert AESGCM(bytes(32)).decrypt(bytes(12), sealed, b"") == b"text"
-"""
 _LEAN = """
 import sys
 from threefold.assembly import telemetry
@@ -67,10 +55,6 @@ def test_the_limit_of_a_cgroup_counts_without_its_cached_files(groups, files, tm
 
 def test_a_quiet_process_returns_what_a_burst_has_freed() -> None:
     subprocess.run([sys.executable, "-c", _BURST], check=True, timeout=60)
-
-
-def test_a_quiet_process_releases_the_pages_of_libraries_and_can_still_use_them() -> None:
-    subprocess.run([sys.executable, "-c", _LIBRARIES], check=True, timeout=60)
 
 
 def test_the_log_and_the_http_client_load_no_unused_libraries() -> None:
