@@ -144,12 +144,12 @@ def test_the_services_need_little_memory_and_take_a_new_receiver(net: Network) -
     for command in _readme(net)[:3]:
         here.enter(command)
     here.wait_until_protected()
-    crm.sql(_SCANS)
-    here.wait_for(f"[ $({_PSS_MB}) -le 260 ]")
-    sampling = f"threefold snapshot >&2 & while kill -0 $! 2>/dev/null; do {_PSS_MB}; sleep 0.1; done; wait $!"
-    peak = max(map(int, re.findall(r"(?m)^\d+$", here.root(sampling))))
     here.wait_for(f"[ $({_PSS_MB}) -le 260 ]")
     at_rest = int(here.root(_PSS_MB))
+    crm.sql(_SCANS)
+    here.wait_for(f"[ $({_PSS_MB}) -le 280 ]")  # the DRaaS server now keeps up to one segment
+    sampling = f"threefold snapshot >&2 & while kill -0 $! 2>/dev/null; do {_PSS_MB}; sleep 0.1; done; wait $!"
+    peak = max(map(int, re.findall(r"(?m)^\d+$", here.root(sampling))))
     print(f"at rest {at_rest} MB, during a snapshot {peak} MB")
     assert 0 < at_rest < peak <= 400
 

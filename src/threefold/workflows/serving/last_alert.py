@@ -2,40 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable
-from contextlib import closing, suppress
 from typing import Final, Self
 
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.assembly.bootstrap.components import open_parts, primary_of
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, PrimaryAddress, ReadActiveSite
-from threefold.engine.health.commit_rules import our_standbys
-from threefold.engine.health.commit_wait import PrimaryState
-from threefold.engine.protect.primary_watch import PrimaryLink
+from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, ReadActiveSite
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.planned import handed_over, is_powering_off, is_stop_planned
 from threefold.kernel.stop_mark import STOP_MARK
-from threefold.operations.monitoring import faults
-from threefold.operations.monitoring.notifier import Notifier
-from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.storage.stores.address import is_loopback
-from threefold.workflows.serving.notifiers import apply_settings, new_notifier
-from threefold.workflows.status.health import setup_of
 
 _MIN_RUN_S: Final = 30.0  # a process that fails at each start must not send a message each time
-_TIMEOUT_S: Final = 13.0
-_STORES_S: Final = 4.0
-_SERVER_FIRST_S: Final = 2.0  # if the DRaaS server ends too, its message covers the agent
-_POLL_S: Final = 0.1
-_OWN_SENDER_POLLS: Final = 3  # until the WAL sender of this process has ended
-_ABSENT_POLLS: Final = 5  # a waiting successor connects anew when it takes over
-_SUCCESSOR_POLLS: Final = 50
 
 
 class LastAlert:
@@ -69,13 +50,11 @@ class LastAlert:
             return
         if self._was_stopped() and self._is_planned():
             return
-        verb = "protect" if self._standby == APPLICATION_NAME else "files"
-        notifier = new_notifier(self._settings.system.name, verb, self._clock)
-        apply_settings(notifier, self._settings, self._clock)
-        if notifier.channels and (self._was_stopped() or self._clock.monotonic() - self._began > _MIN_RUN_S):
-            with suppress(ThreefoldError, TimeoutError):
-                async with asyncio.timeout(_TIMEOUT_S):
-                    await self._send(notifier)
+        if self._was_stopped() or self._clock.monotonic() - self._began > _MIN_RUN_S:
+            # A files agent needs these modules only now.
+            from threefold.workflows.serving.last_alert_sender import LastAlertSender  # noqa: PLC0415
+
+            await LastAlertSender(self._settings, self._standby, self._dsn, self._clock).send()
 
     def _is_planned(self) -> bool:
         """Decide whether a successor is on its way, however long it needs. If it then fails, it reports that itself."""
@@ -84,34 +63,6 @@ class LastAlert:
         name = "protect" if self._standby == APPLICATION_NAME else self._standby.removeprefix(f"{APPLICATION_NAME}_")
         is_handed_over = STOP_MARK not in os.environ and name in handed_over(self._settings.folder)
         return is_handed_over or is_stop_planned(self._settings.system.name, self._clock)
-
-    async def _send(self, notifier: Notifier) -> None:
-        state = await self._without_successor(primary_of(self._settings, self._dsn))
-        if state is None:
-            return
-        if notifier.grouping and self._standby != APPLICATION_NAME:
-            await self._clock.sleep(_SERVER_FIRST_S)
-        await notifier.announce(faults.of_ended_standby(self._standby, state, setup_of(self._settings)))
-        async with asyncio.timeout(_STORES_S), open_parts(self._settings, two_suffice=True) as parts:
-            notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
-            await notifier.store_news()  # so that the next leader reports the end
-
-    async def _without_successor(self, primary: PrimaryAddress) -> PrimaryState | None:
-        """The primary's answer if its commits now wait for this name; else None. Raises ThreefoldError."""
-        with closing(PrimaryLink(primary, self._clock, "last alert of threefold")) as link:
-            absent = 0
-            for attempt in range(_SUCCESSOR_POLLS):
-                state = (await link.ask()).state
-                named = [each for each in state.senders if each.name == self._standby]
-                if state.in_recovery or state.stand_in or self._standby not in our_standbys(state.standby_names):
-                    return None
-                absent = 0 if named else absent + 1
-                if absent >= _ABSENT_POLLS:
-                    break
-                if attempt >= _OWN_SENDER_POLLS and any(each.counts for each in named):
-                    return None
-                await self._clock.sleep(_POLL_S)
-            return state
 
 
 def _is_surely_local(dsn: str) -> bool:
