@@ -156,6 +156,7 @@ def _config_of(*words: str) -> Path:
 
     @app.command("status")
     @app.command("prune")
+    @app.command("snapshot")
     @group.command("status")
     def command(config: Config = CONFIG) -> Path:
         return config
@@ -170,6 +171,7 @@ def test_only_a_harmless_command_takes_the_settings_of_the_only_service(tmp_path
     assert _config_of("status") == CONFIG
     _install(tmp_path, "crm", '--config "/srv/my dr/threefold.toml"')
     assert _config_of("status") == _config_of("store", "status") == Path("/srv/my dr/threefold.toml")
+    assert _config_of("snapshot") == CONFIG  # it can remove a pin
     with pytest.raises(BadInput) as error:
         settings(_config_of("prune"), Output())
     assert "add --config '/srv/my dr/threefold.toml'" in error.value.hint

@@ -12,7 +12,7 @@ from threefold.cli.shared.find_settings import find_settings, settings_of_servic
 from threefold.kernel.errors import BadInput
 
 # These do no harm if the user has meant another system, and is only in the wrong folder.
-_WORK_ANYWHERE: Final = frozenset({"status", "check", "list", "snapshot", "drill run", "store status", "alerts test"})
+_WORK_ANYWHERE: Final = frozenset({"status", "check", "list", "drill run", "store status", "alerts test"})
 
 
 def settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
