@@ -25,7 +25,7 @@ from threefold.service.roles import Role
 from threefold.service.system_settings import is_override
 from threefold.service.systemctl import systemctl
 from threefold.service.unit_folder import SYSTEM_UNITS, InstalledUnit, installed_units
-from threefold.service.units import values_of, variables_of
+from threefold.service.units import variables_of
 
 _NEED_STORES: Final = {Role.PROTECT, Role.UP, Role.FILES, Role.WATCH, Role.STANDBY, Role.SENTINEL}
 # The lines of a unit that can give it a variable, a file or other settings.
@@ -36,7 +36,7 @@ _RIGHTS: Final = re.compile(r"^\s*((?:User|Group|SupplementaryGroups|AmbientCapa
 def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
     """Raise Refused if one of these units would fail at its start. Only root can read all that they read."""
     for unit in (each for each in units if each.role in _NEED_STORES):
-        config = _config_of(unit)
+        config = unit.config
         if config is None or (variables := _variables(unit, config)) is None:
             continue
         try:
@@ -52,19 +52,11 @@ def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
 def services_lack(config: Path, variable: str) -> bool:
     """Decide whether a service with these settings is known to start without the variable."""
     for unit in (each for each in installed_units(SYSTEM_UNITS) if each.role in _NEED_STORES):
-        own = _config_of(unit)
+        own = unit.config
         variables = _variables(unit, own) if own and own.resolve() == config.resolve() else None
         if variables is not None and variable not in variables:
             return True
     return False
-
-
-def _config_of(unit: InstalledUnit) -> Path | None:
-    """Return the unit's settings file, or None if it serves all systems."""
-    words = values_of(unit.text, "ExecStart")
-    if "--config" in words:
-        return Path(words[words.index("--config") + 1])
-    return unit.folder / "threefold.toml" if unit.folder else None
 
 
 def _variables(unit: InstalledUnit, config: Path) -> dict[str, str] | None:

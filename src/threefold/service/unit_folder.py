@@ -32,14 +32,14 @@ class InstalledUnit:
         """Its settings file; None for a unit without settings of its own."""
         words = values_of(self.text, "ExecStart")
         if "--config" in words:
-            return Path(words[words.index("--config") + 1]).resolve()
+            return Path(words[words.index("--config") + 1])
         runs_up = self.role in {Role.STORES, Role.UP} and "up" in words
         return Path(words[words.index("up") + 1], _SETTINGS) if runs_up else None
 
     @property
     def folder(self) -> Path | None:
         """The folder of its settings, if it has any."""
-        return config.parent if (config := self.config) else None
+        return config.resolve().parent if (config := self.config) else None
 
     @property
     def user(self) -> str:
@@ -76,7 +76,7 @@ def served_settings() -> list[Path]:
         if unit.is_server and unit.role is not Role.STORAGE and str(lasting_python()) in unit.text:
             if unit.config is None or unit.config.name != _SETTINGS:
                 return []
-            found.add(unit.config)
+            found.add(unit.config.resolve())
     return sorted(found)
 
 
