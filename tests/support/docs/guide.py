@@ -135,8 +135,8 @@ def missing(shown: Sequence[str], output: str) -> str:
 
 
 def form(line: str) -> str:
-    """A pattern for lines like this one, with other numbers, LSNs and alignment. ``...`` stands for any text."""
-    variable = {r"\.\.\.": ".*?", r"\b\d+/[\dA-F]{6,}": r"\d+/[\dA-F]+", r"\d+(?:[.,]\d+)*": r"[\d.,]+", " +": " +"}
+    """A pattern for lines like this one, with other numbers, LSNs and wrapping. ``...`` stands for any text."""
+    variable = {r"\.\.\.": ".*?", r"\b\d+/[\dA-F]{6,}": r"\d+/[\dA-F]+", r"\d+(?:[.,]\d+)*": r"[\d.,]+", " +": r"\s+"}
     pieces = re.split(f"({'|'.join(variable)})", line)
     return "".join(
         next((pattern for kind, pattern in variable.items() if re.fullmatch(kind, piece)), re.escape(piece))
