@@ -118,3 +118,25 @@ async def test_two_unavailable_stores_fail_the_upload() -> None:
         await uploads.put("packs/1", b"x")
         with pytest.raises(Unavailable, match="cannot store packs/1 on 2 stores"):
             await asyncio.wait_for(uploads.finish(), 5)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_an_idle_writer_keeps_no_object_whose_third_copy_has_ended(fails: bool) -> None:
+    freed = asyncio.Event()
+
+    class Body(bytes):
+        def __del__(self) -> None:
+            freed.set()
+
+    stores = three_stores()
+    stores["S3"].gate.clear()
+    async with Uploads(stores, CLOCK, timeout_s=1) as uploads:
+        await uploads.put("packs/1", Body(b"x"))
+        await uploads.settle()
+        stores["S3"].down = fails
+        stores["S3"].gate.set()
+        await asyncio.sleep(10)
+        for store in stores.values():
+            store.objects.clear()
+        assert freed.is_set()
+        assert uploads.missing == ({"S3": ["packs/1"]} if fails else {})

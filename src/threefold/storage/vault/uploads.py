@@ -175,7 +175,7 @@ class Uploads:
                 pass
 
     def _check_progress(self, upload: _Upload) -> None:
-        """Note when an object is on two stores, and close its finished upload. Raise Unavailable if it has failed."""
+        """Note when an object is on two stores, and hand its third copy over. Raise Unavailable if it has failed."""
         if len(upload.done) >= QUORUM and upload.stored_at is None:
             upload.stored_at = self._clock.monotonic()
         if len(self._stores) - len(upload.failed) < QUORUM:
@@ -185,9 +185,7 @@ class Uploads:
                 hint="check the stores with `threefold check`; the next snapshot reuses the data uploaded so far",
             )
         must_follow = upload.copies.spare is not None or not upload.tasks.keys().isdisjoint(self._prompt)
-        if upload.stored_at is not None and not upload.tasks:
-            self._close(upload)
-        elif upload.stored_at is not None and self._awaited is not None and must_follow:
+        if upload.stored_at is not None and self._awaited is not None and must_follow:
             self._open.remove(upload)
             for task in upload.tasks.values():
                 self._awaited.keep(task, upload.copies)
@@ -234,6 +232,8 @@ class Uploads:
             upload.failed[name] = error.message
         finally:
             upload.tasks.pop(name, None)
+            if not upload.tasks and len(upload.done) >= QUORUM and upload in self._open:
+                self._close(upload)  # frees the body, also if the writer sends nothing more for days
             self._changed.set()
 
 
