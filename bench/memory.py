@@ -19,6 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from hashlib import sha256
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -118,6 +119,16 @@ class _Site:
         for _ in range(megabytes // 10):
             self._sql("INSERT INTO scans SELECT unnest(%b::bytea[])", [os.urandom(_MB // 10) for _ in range(100)])
 
+    def vacuum(self) -> None:
+        """Do autovacuum's work now. After a snapshot's checkpoint, it would write the whole import to the WAL again."""
+        self._sql("VACUUM ANALYZE")
+
+    def snapshot_during_import(self, megabytes: int) -> None:
+        with ThreadPoolExecutor(1) as pool:
+            loading = pool.submit(self.load, megabytes)
+            self.run("snapshot")
+            loading.result()
+
     def upload(self, count: int, size: int) -> None:
         for number in range(count):
             (self._uploads / f"{size}-{number}").write_bytes(os.urandom(size))
@@ -199,6 +210,7 @@ def _steps(site: _Site, megabytes: int, rest_s: float) -> Iterator[tuple[str, Ca
     time.sleep(rest_s)
     yield "at rest", lambda: None
     yield "import", lambda: site.load(megabytes)
+    site.vacuum()
     yield "small files", lambda: site.upload(3000, 10_000)
     yield "large files", lambda: site.upload(3, 50 * _MB)
     time.sleep(rest_s)
@@ -211,6 +223,7 @@ def _steps(site: _Site, megabytes: int, rest_s: float) -> Iterator[tuple[str, Ca
     yield "prune", lambda: site.run("prune")
     yield "undo", site.undo
     yield "console", site.open_console
+    yield "busy snapshot", lambda: site.snapshot_during_import(megabytes)
     yield "last import", lambda: site.load(megabytes // 3)  # a log that is long enough for the replay's own buffers
     saved = site.content()
     site.lose_machine()
