@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from tests.support import ROOT
 from tests.support.docs.pages import code_in, table_rows
 from tests.support.postgres.cluster import binaries
+from threefold.kernel.finding import Phrase
 
 PAGE = "docs/howto/troubleshoot.md"
 
@@ -20,12 +21,23 @@ def _quoted(column: str) -> set[str]:
 
 
 def _strings(node: ast.AST) -> Iterator[str]:
-    """The string literals, without docstrings."""
+    """The string literals, without docstrings. A `Phrase` in an f-string counts as a part of its text."""
     if isinstance(node, ast.Constant):
         yield str(node.value)
+    elif isinstance(node, ast.JoinedStr):
+        yield "".join(map(_fixed_text, node.values))
     elif not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)):
         for child in ast.iter_child_nodes(node):
             yield from _strings(child)
+
+
+def _fixed_text(part: ast.expr) -> str:
+    match part:
+        case ast.Constant(text):
+            return text
+        case ast.FormattedValue(ast.Attribute(ast.Name("Phrase"), name)):
+            return getattr(Phrase, name)
+    return "\n".join(["", *_strings(part), ""])
 
 
 def test_each_message_of_threefold_is_in_the_source() -> None:
