@@ -74,7 +74,7 @@ def served_settings() -> list[Path]:
     found = set()
     for unit in installed_units(SYSTEM_UNITS):
         if unit.is_server and unit.role is not Role.STORAGE and str(lasting_python()) in unit.text:
-            if unit.config is None or unit.config.name != _SETTINGS:
+            if unit.config is None or unit.config.resolve().name != _SETTINGS:
                 return []
             found.add(unit.config.resolve())
     return sorted(found)

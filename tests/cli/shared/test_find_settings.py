@@ -181,3 +181,10 @@ def test_only_a_harmless_command_takes_the_settings_of_the_only_service(tmp_path
     (tmp_path / "threefold-protect@shop.service").unlink()
     _write(tmp_path, "near/threefold.toml")
     assert _config_of("status") == Path("near/threefold.toml")
+
+
+def test_the_settings_of_the_only_service_may_be_a_link(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(unit_folder, "SYSTEM_UNITS", tmp_path)
+    (tmp_path / "crm.toml").symlink_to("crm/threefold.toml")
+    _install(tmp_path, "crm", f"--config {tmp_path}/crm.toml")
+    assert unit_folder.served_settings() == [tmp_path / "crm/threefold.toml"]
