@@ -65,6 +65,11 @@ def keep(tmp_path: Path, stores: dict[str, Any], monkeypatch: pytest.MonkeyPatch
     return given
 
 
+async def test_the_superuser_follows_the_primary_and_stays_while_it_is_unknown(keep: Any) -> None:
+    SettingsKeeper._superuser.side_effect = ["postgres", "admin", ""]
+    assert [(await keep(TEXT, process=each)).superuser for each in range(3)] == ["postgres", "admin", "admin"]
+
+
 async def test_each_change_is_stored_once(keep: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     assert (await keep(TEXT)).number == 1
     assert (await keep(f"{TEXT}# a comment\n")).number == 1

@@ -116,7 +116,7 @@ class SettingsKeeper:
             certificates={each.name: certificates_of(settings, each) for each in settings.store if each.ca_file},
             incarnations={each.name: incarnations[each.name] for each in settings.store if each.name in incarnations},
             own_secrets=_own_secrets(settings, self._secrets),
-            superuser=before.superuser or await self._superuser(),
+            superuser=await self._superuser() or before.superuser,
             key_id=parts.keyring.key_id,
         )
         if new == before and len(parts.stores) - len({*found.silent, *found.behind}) >= QUORUM:
