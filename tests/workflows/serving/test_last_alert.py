@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -30,6 +31,19 @@ def test_a_reboot_is_silent_only_if_postgresql_stops_too(tmp_path, monkeypatch, 
         (tmp_path / f"planned{suffix}").touch()
     settings = SimpleNamespace(system=SimpleNamespace(name="crm", dsn=dsn))
     assert LastAlert(settings, "threefold", lambda: True)._is_planned() is is_silent
+
+
+async def test_an_agent_ends_cleanly_after_pip_has_removed_its_files(monkeypatch) -> None:
+    events = []
+    monkeypatch.setitem(sys.modules, f"{LastAlert.__module__}_sender", None)
+    monkeypatch.setattr(f"{LastAlert.__module__}.log_event", lambda event, **_: events.append(event))
+    monkeypatch.setattr(f"{LastAlert.__module__}.guard_files", lambda _: SimpleNamespace(role=lambda: None))
+    monkeypatch.setattr(LastAlert, "_is_planned", lambda _: False)
+    async with LastAlert(None, "threefold_files", lambda: True):
+        pass
+    assert events == ["cannot send a last alert: the installation has changed"]
+    with pytest.raises(ImportError):  # the server imports the sender at its start
+        LastAlert(None, "threefold", lambda: True)
 
 
 @pytest.mark.extra

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from psycopg.conninfo import conninfo_to_dict
 
@@ -13,8 +13,12 @@ from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, ReadActiveSite
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.planned import handed_over, is_powering_off, is_stop_planned
+from threefold.kernel.report import log_event
 from threefold.kernel.stop_mark import STOP_MARK
 from threefold.storage.stores.address import is_loopback
+
+if TYPE_CHECKING:
+    from threefold.workflows.serving.last_alert_sender import LastAlertSender
 
 _MIN_RUN_S: Final = 30.0  # a process that fails at each start must not send a message each time
 
@@ -31,6 +35,8 @@ class LastAlert:
         self._dsn = dsn
         self._clock = SystemClock()
         self._began = self._clock.monotonic()
+        if standby == APPLICATION_NAME:  # only the server can report its own end, and pip may replace its files
+            _load_sender()
 
     def following(self, read: ReadActiveSite) -> ReadActiveSite:
         """Wrap the reader of the active site, so that the alert is about that site's primary."""
@@ -51,10 +57,10 @@ class LastAlert:
         if self._was_stopped() and self._is_planned():
             return
         if self._was_stopped() or self._clock.monotonic() - self._began > _MIN_RUN_S:
-            # A files agent needs these modules only now.
-            from threefold.workflows.serving.last_alert_sender import LastAlertSender  # noqa: PLC0415
-
-            await LastAlertSender(self._settings, self._standby, self._dsn, self._clock).send()
+            try:
+                await _load_sender()(self._settings, self._standby, self._dsn, self._clock).send()
+            except ImportError as error:
+                log_event("cannot send a last alert: the installation has changed", level="warning", reason=str(error))
 
     def _is_planned(self) -> bool:
         """Decide whether a successor is on its way, however long it needs. If it then fails, it reports that itself."""
@@ -63,6 +69,13 @@ class LastAlert:
         name = "protect" if self._standby == APPLICATION_NAME else self._standby.removeprefix(f"{APPLICATION_NAME}_")
         is_handed_over = STOP_MARK not in os.environ and name in handed_over(self._settings.folder)
         return is_handed_over or is_stop_planned(self._settings.system.name, self._clock)
+
+
+def _load_sender() -> type[LastAlertSender]:
+    """Import the sender. A files agent saves that memory until its end, which the DRaaS server also reports."""
+    from threefold.workflows.serving.last_alert_sender import LastAlertSender  # noqa: PLC0415
+
+    return LastAlertSender
 
 
 def _is_surely_local(dsn: str) -> bool:
