@@ -26,7 +26,7 @@ from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 from threefold.workflows.checks.printed_sheet import check_sheet
 from threefold.workflows.disaster.recovery_sheet import facts_of_primary, refresh_sheet, write_sheet
 from threefold.workflows.sheet import authorities
-from threefold.workflows.sheet.printed import changes, essentials_of
+from threefold.workflows.sheet.printed import changes, essentials_of, read_printed
 from threefold.workflows.sheet.server import ServerFacts
 
 NOW = datetime(2027, 1, 2, tzinfo=UTC)
@@ -92,6 +92,14 @@ def test_a_cluster_is_freed_through_patroni(tmp_path: Path) -> None:
         f"patronictl edit-config main -s slots.{slot_name('shop')}=null",
     ]
     assert "pre_promote" in page
+
+
+def test_an_authority_may_follow_init_and_then_outdates_the_sheet(tmp_path: Path) -> None:
+    settings = _settings(tmp_path, {"endpoint": "https://nas.invalid", "ca_file": "ca.pem"})
+    assert "This sheet cannot show it" in _page(settings)
+    assert changes(read_printed(settings), essentials_of(settings, SERVER)) == []
+    _authority(tmp_path)
+    assert changes(read_printed(settings), essentials_of(settings, SERVER)) == ["the certificate authority of S1"]
 
 
 def test_a_private_authority_can_be_typed_from_the_sheet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -77,7 +77,7 @@ async def facts_of_system(parts: Components) -> ServerFacts:
 
 
 def sheet_of(settings: Settings, facts: ServerFacts, now: datetime) -> Sheet:
-    """Put the sheet together. Raises BadInput if a store's ca_file cannot be read."""
+    """Put the sheet together from the settings and the facts about PostgreSQL."""
     return Sheet(
         system=settings.system.name,
         date=f"{now:%Y-%m-%d}",

@@ -27,6 +27,7 @@ from threefold.workflows.sheet.stores import argument_of, certificates_of, check
 Essentials = Mapping[str, str]  # by the words for the fact, which are stored; an unknown fact is absent
 
 _VERSION: Final = "PostgreSQL's version"
+_AUTHORITY: Final = "the certificate authority of {}"
 _READABLE_BY_ALL: Final = 0o644
 
 
@@ -57,7 +58,7 @@ def _of_store(settings: Settings, store: Store) -> Iterator[tuple[str, str]]:
     if not lacks_credentials(settings, store):
         yield f"the login of {store.name}", login_of(settings, store)
     with suppress(ThreefoldError):
-        yield f"the certificate authority of {store.name}", checksum(certificates_of(settings, store))
+        yield _AUTHORITY.format(store.name), checksum(certificates_of(settings, store))
 
 
 def _of_server(settings: Settings, facts: ServerFacts) -> Iterator[tuple[str, str]]:
@@ -87,7 +88,9 @@ def read_printed(settings: Settings) -> Essentials | None:
 def record_printed(settings: Settings, facts: ServerFacts) -> None:
     """Record that the sheet with these facts is now the printed one. Raises OSError."""
     file = _record_file(settings)
-    text = json.dumps(essentials_of(settings, facts), indent=1)
+    # A sheet that lacks an authority is outdated as soon as its file can be read.
+    lacking = {_AUTHORITY.format(each.name): "" for each in stores_on_sheet(settings)}
+    text = json.dumps(lacking | essentials_of(settings, facts), indent=1)
     replace_file(file, text, mode=_READABLE_BY_ALL, draft_name=f"{file.name}.{os.getpid()}")
 
 

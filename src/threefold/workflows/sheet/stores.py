@@ -70,8 +70,7 @@ def certificate_needs(settings: Settings) -> list[Need]:
     uncertain = []  # a public name does not show who has signed its certificate
     for store in stores_on_sheet(settings):
         if certificate_file(store):
-            text = certificates_of(settings, store) if store.ca_file else own_authorities()
-            users.setdefault(text, []).append(store)
+            users.setdefault(_authority_of(settings, store), []).append(store)
         elif _relies_on_machine(store):
             uncertain.append(store.name)
     needs = [_certificate_need(text, stores) for text, stores in users.items()]
@@ -87,11 +86,19 @@ def certificate_needs(settings: Settings) -> list[Need]:
     return needs
 
 
+def _authority_of(settings: Settings, store: Store) -> str:
+    """Return the certificates to print for a store, or "" if they cannot be read: a ca_file may follow `init`."""
+    with suppress(ThreefoldError):
+        return certificates_of(settings, store) if store.ca_file else own_authorities()
+    return ""
+
+
 def _certificate_need(text: str, stores: list[Store]) -> Need:
     files = [certificate_file(each) for each in stores]
     what = f"The certificate authority of {together([each.name for each in stores])}, as {together(files)}"
     if not 0 < text.count(BEGIN) <= MAX_PRINTED:
-        return Need(f"{what}. This sheet cannot show it: keep a copy of `{stores[0].ca_file}` with the store's key")
+        originals = together(sorted({f"`{each.ca_file}`" for each in stores}))
+        return Need(f"{what}. This sheet cannot show it: keep a copy of {originals} with the store's key")
     return _typed(what, text, files)
 
 
