@@ -21,6 +21,12 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 _HANG_MS = HANG_S * 1000
 # With the form's, they use all connections that a customer may have for writes.
 _TWO_WRITES = "for (const n of [1, 2]) threefold.device.post('/api/v1/queries', {subject: `More ${n}`}).catch(() => {})"
+_FAIL_ONE_RELOAD = """() => {
+  const region = document.getElementById("record-work");
+  region.dataset.old = "";
+  region.addEventListener("htmx:beforeSend", ({detail: {xhr}}) => (xhr.send = xhr.onerror), {once: true});
+  htmx.trigger(region, "live");
+}"""
 
 
 @dataclass
@@ -116,8 +122,17 @@ async def test_two_stores_stop_and_return(world: World) -> None:
     await world.ada.check_layout("bell-faults")
     await ada.keyboard.press("Escape")
 
+    # A reload that fails is repeated, without a message. The message of a refused change loses its reason later.
+    await ada.evaluate(_FAIL_ONE_RELOAD)
+    await expect(ada.locator("#record-work:not([data-old])")).to_be_attached(timeout=_HANG_MS)
+    await expect(ada.locator(".toast.bad")).to_have_count(0)
+    await ada.evaluate("threefold.toast(threefold.problemText({status: 503}), {bad: true})")
+    await expect(ada.locator(".toast.bad")).to_contain_text(cause)
+
     for name in ("S1", "S2"):
         stores[name].start()
+    await expect(ada.locator(".toast.bad > span")).to_have_text("The change is not confirmed yet.", timeout=_HANG_MS)
+    await ada.locator(".toast.bad button").dispatch_event("click")  # a pointer would keep the other message open
     await world.shows("protected", "green")
     await expect(ada.locator("[data-waiting]")).to_be_hidden()
     await expect(ada.locator("[data-waiting-note]")).to_have_count(0)

@@ -153,10 +153,18 @@
   // A change without a response may have been saved.
   for (const eventName of ["htmx:sendError", "htmx:timeout"])
     document.addEventListener(eventName, ({ detail }) => {
+      const { verb, triggeringEvent } = detail.requestConfig;
+      if (triggeringEvent?.type === "live") return; // sse.js repeats its own request
+      if (verb === "get") return toast("No connection. Please try again.", { bad: true });
       const reason = threefold.waiting?.reason() || "No connection.";
-      const outcome = detail.requestConfig.verb === "get" ? "Please try again." : "The change is not confirmed. Please try again: it is not saved twice.";
-      toast(`${reason} ${outcome}`, { bad: true });
+      toast(`${reason} The change is not confirmed. Please try again: it is not saved twice.`, { bad: true });
     });
+  // An error stays until it is closed, but not its claim that nothing can be saved. The banner still has that text.
+  document.addEventListener("threefold:site", () => {
+    const reason = threefold.waiting?.reason();
+    if (!reason) return;
+    for (const label of document.querySelectorAll(".toast > span")) label.textContent = label.textContent.replace(`${reason} `, "");
+  });
   document.addEventListener("htmx:beforeSwap", (event) => {
     const message = event.detail.xhr.getResponseHeader("Threefold-Message");
     if (message) toast(decodeURIComponent(message));

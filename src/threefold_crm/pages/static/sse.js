@@ -4,6 +4,7 @@
   "use strict";
   const threefold = (self.threefold ||= {});
   const MAX_SILENCE_MS = 4000;
+  const RELOAD_RETRY_MS = 5000;
   const UNKNOWN = { state: "unknown", protection: "unknown", tone: "grey", words: "Protection unknown", title: "This page has no answer from the CRM's server." };
   let stream = null;
   let retryDelayMs = 2000;
@@ -35,6 +36,11 @@
     const current = region.isConnected ? region : document.getElementById(region.id);
     if (current?.matches("[data-live]")) refresh(current);
   };
+
+  for (const eventName of ["htmx:sendError", "htmx:timeout"])
+    document.addEventListener(eventName, ({ target, detail }) => {
+      if (detail.requestConfig.triggeringEvent?.type === "live") setTimeout(refreshSuccessor, RELOAD_RETRY_MS, target);
+    });
 
   // A region can reload at any moment. Its open menu and sections are opened again, by their ids. The menu's button or
   // the focused section stays at its place on the screen, and keeps the focus.
