@@ -151,7 +151,8 @@ def test_the_services_need_little_memory_and_take_a_new_receiver(net: Network) -
     crm.order()
     here.wait_for(f"for second in $(seq 20); do [ $({_PSS_MB}) -le 270 ]; sleep 1; done")
     after_import = here.root(_PSS_MB)
-    sampling = f"threefold snapshot >&2 & while kill -0 $! 2>/dev/null; do {_PSS_MB}; sleep 0.1; done; wait $!"
+    snapshot = "threefold snapshot --config /home/alice/dr/threefold.toml"
+    sampling = f"{snapshot} >&2 & while kill -0 $! 2>/dev/null; do {_PSS_MB}; sleep 0.1; done; wait $!"
     peak = max(map(int, re.findall(r"(?m)^\d+$", here.root(sampling))))
     print(f"at rest {at_rest} MB, after an import {after_import} MB, during a snapshot {peak} MB")
     assert 0 < at_rest < peak <= 400
