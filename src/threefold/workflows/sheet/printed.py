@@ -90,7 +90,7 @@ def record_printed(settings: Settings, facts: ServerFacts) -> None:
     file = _record_file(settings)
     # A sheet that lacks an authority is outdated as soon as its file can be read.
     lacking = {_AUTHORITY.format(each.name): "" for each in stores_on_sheet(settings)}
-    text = json.dumps(lacking | essentials_of(settings, facts), indent=1)
+    text = json.dumps({**lacking, **essentials_of(settings, facts)}, indent=1)
     replace_file(file, text, mode=_READABLE_BY_ALL, draft_name=f"{file.name}.{os.getpid()}")
 
 
