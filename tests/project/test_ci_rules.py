@@ -129,3 +129,14 @@ async def test_a_wait_for_data_is_no_named_time_out() -> None:
     group = ExceptionGroup("", [TimedOut(), AssertionError()])
     assert not any(map(only_timed_out, [missing_row.value, cleanup, group, TimeoutError(), TimeLimitExceeded()]))
     assert only_timed_out(ExceptionGroup("", [TimedOut()]))
+
+
+def test_the_tests_of_a_group_run_in_one_worker(tmp_path: Path) -> None:
+    """The scenarios rely on this to run one switch at a time. Some pairs of pytest and xdist ignore the groups."""
+    grouped = (
+        "@pytest.mark.xdist_group('one')\n@pytest.mark.parametrize('number', range(4))\n"
+        "def test_it(number, worker_id): fails(None, worker_id[-1], 0)\n"
+    )
+    passed, workers, output = run_ci(tmp_path, grouped, "--dist=loadgroup", jobs=2)
+    assert passed, output
+    assert workers in {"0000", "1111"}

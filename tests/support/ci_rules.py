@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import TimedOut
-from tests.support.selection import TOO_LATE, plain_name
+from tests.support.selection import TOO_LATE
 
 _MAX_REPEATED = 8
 # After a kill or a simulated fault, a server that does not come up may have lost its data.
@@ -88,7 +88,7 @@ class _Rules:
             self._failed[report.nodeid] = False
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        name = plain_name(report.nodeid)
+        name = report.nodeid
         if report.failed:
             timed_out = _TIMED_OUT in dict(report.user_properties)
             allowed = timed_out and not _NEVER_REPEATED.search(name.partition("[")[0])

@@ -6,7 +6,6 @@ start, in seconds since 1970. A test whose time is over is skipped. A listed tes
 
 from __future__ import annotations
 
-import re
 import time
 from collections import defaultdict
 from pathlib import Path
@@ -36,11 +35,6 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         path.write_text("".join(f"{name}\t{its}\n" for name, its in marks.items()))
 
 
-def plain_name(node_id: str) -> str:
-    """Returns the name of a test without the group that xdist appends."""
-    return re.sub(r"@[^\]]*$", "", node_id)
-
-
 def _has_passed(report: pytest.TestReport) -> bool:
     return report.when == "call" and (report.passed or (report.skipped and hasattr(report, "wasxfail")))
 
@@ -58,16 +52,16 @@ class _Only:
         return True if collection_path.match("test_*.py") and collection_path not in self._files else None
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        items[:] = [item for item in items if plain_name(item.nodeid) in self._latest_starts]
+        items[:] = [item for item in items if item.nodeid in self._latest_starts]
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        if time.time() > self._latest_starts[plain_name(item.nodeid)]:
+        if time.time() > self._latest_starts[item.nodeid]:
             pytest.skip(TOO_LATE)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.when == "call" or not report.passed:
-            self._to_run.discard(plain_name(report.nodeid))
+            self._to_run.discard(report.nodeid)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
@@ -91,4 +85,4 @@ class _Recorder:
             phases = self._reports.pop(report.nodeid)
             if any(map(_has_passed, phases)) and not any(each.failed for each in phases):
                 with self._path.open("a") as file:
-                    file.write(f"{sum(each.duration for each in phases):.3f}\t{plain_name(report.nodeid)}\n")
+                    file.write(f"{sum(each.duration for each in phases):.3f}\t{report.nodeid}\n")
