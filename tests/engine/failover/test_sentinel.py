@@ -33,6 +33,7 @@ from threefold.engine.failover.detection.monitor_report import (
 )
 from threefold.engine.failover.detection.monitoring_session import MonitoringSession
 from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
+from threefold.engine.failover.detection.postgres_probe import PostgresProbe
 from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
@@ -187,6 +188,23 @@ async def test_starting_server_is_recognised_in_every_language() -> None:
                 probe, lambda seen: seen.condition is ServerCondition.STARTING and seen.process is ProbeResult.OK
             )
             assert (seen.host, seen.process, seen.sql) == (ProbeResult.OK, ProbeResult.OK, ProbeResult.REFUSED)
+
+
+async def test_a_server_that_opens_just_after_its_refusal_has_not_rejected_the_login() -> None:
+    class LateProbe(PostgresProbe):
+        async def refusal_sqlstate(self) -> str:
+            await standby.server.promote()
+            return await super().refusal_sqlstate()
+
+    async with cluster(18, settings={"hot_standby": "off"}, start=False) as standby:
+        (standby.server.data_dir / "standby.signal").touch()
+        await standby.server.start(wait=False)
+        await until(lambda: standby.server.status() == "standby", "standby")
+        session = await MonitoringSession.open(standby.dsn(), LateProbe(standby.dsn()))
+        try:
+            assert not (await session.state()).standby
+        finally:
+            await session.close()
 
 
 async def test_write_probe_detects_waiting_commits_and_leaves_no_trace() -> None:

@@ -90,11 +90,9 @@ class MonitoringSession:
         """
         conninfo = checked_conninfo(dsn, application_name=APPLICATION_NAME, connect_timeout="60", **_KEEPALIVES)
         try:
-            connection = await maintenance.connect(conninfo, prepare_threshold=None)
+            connection = await _connect_with_second_try(conninfo, probe)
         except maintenance.DatabaseLocked as error:  # the server works, so this must not cause a fail-over
             raise SessionFailed(ServerCondition.SHUT_TO_US, str(error)) from None
-        except (psycopg.Error, OSError) as error:
-            raise await _no_session(error, probe) from None
         session = cls(with_text(connection), dsn, None)
         try:
             rows = await session._rows(_IDENTITY)
@@ -168,6 +166,30 @@ class MonitoringSession:
         """Run a query on the session's connection, and return all of its rows."""
         cursor = await self._connection.execute(query, params or None)
         return await cursor.fetchall()
+
+
+async def _connect_with_second_try(conninfo: str, probe: PostgresProbe) -> psycopg.AsyncConnection[Any]:
+    """Connect like `_connect`, but report a rejected login only if a second one is rejected too.
+
+    A server may finish its start or its shutdown between a refusal and the probe that asks for the reason. That looks
+    like a rejected login.
+    """
+    try:
+        return await _connect(conninfo, probe)
+    except SessionFailed as error:
+        if error.condition is not ServerCondition.SHUT_TO_US:
+            raise
+    return await _connect(conninfo, probe)
+
+
+async def _connect(conninfo: str, probe: PostgresProbe) -> psycopg.AsyncConnection[Any]:
+    """Connect to the server. Raises DatabaseLocked, or SessionFailed with the reason that ``probe`` finds."""
+    try:
+        return await maintenance.connect(conninfo, prepare_threshold=None)
+    except maintenance.DatabaseLocked:
+        raise
+    except (psycopg.Error, OSError) as error:
+        raise await _no_session(error, probe) from None
 
 
 async def _no_session(error: Exception, probe: PostgresProbe) -> SessionFailed:
