@@ -1,4 +1,4 @@
-"""What `recover --production` says about a server for which it installs no service."""
+"""What `recover --production` says about lost commits, and about a server for which it installs no service."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import subprocess
 
 import pytest
 
+from tests.support.plain_output import unwrapped
 from tests.support.sites.protect_process import site
+from threefold.assembly.settings.toml_tables import OFF
 from threefold.kernel.user_shell import as_owner
 from threefold.postgres.server.process import Server
 from threefold.service.systemctl import systemd_runs
@@ -49,3 +51,15 @@ async def test_the_output_names_the_start_at_boot_and_a_server_that_admits_no_cl
 
         shown = await here.done("service", "install-database", server.data_dir, "--dry-run")
         assert f"/postgres -D {server.data_dir}\n" in shown["text"]
+
+
+async def test_a_managed_database_can_have_lost_commits_also_while_its_settings_are_switched_off() -> None:
+    """`init --from-stores` switches [source] off until its passwords are given again."""
+    async with site() as here:
+        await here.protect()
+        await here.done("snapshot")
+        here.destroy_primary()
+        here.config.write_text(f'{here.config.read_text()}\n{OFF}[source]\n{OFF}dsn = "host=managed.invalid"\n')
+        recovery = here.run("recover", "--into", here.home / "new", "--production")
+        assert await recovery.ended() == 0, recovery.output
+        assert "may be missing: they did not wait for the stores, and the managed" in unwrapped(recovery.output)

@@ -10,6 +10,7 @@ from rich.markup import escape
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.files import FilesOutcome, is_folder_of_up, up_step
 from threefold.engine.health.commit_rules import wanted_standby_names
+from threefold.setup.from_stores.successor import has_source
 from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free
 
@@ -28,6 +29,6 @@ def protection_steps(settings: Settings, config: Path, files: FilesOutcome, supe
     if is_folder_of_up(settings):
         return [*steps, *(files.next_steps(settings, superuser) or [up_step(settings, "the database", superuser)])]
     steps += [f"Start the protection:  threefold protect {escape(option)}", *files.next_steps(settings)]
-    if not settings.files_standbys and not settings.source:
+    if not settings.files_standbys and not has_source(settings, config):
         steps.append(f"Let commits wait: set synchronous_standby_names = '{wanted_standby_names()}'.")
     return [*steps, f"Take a snapshot:  threefold snapshot {escape(option)}"]

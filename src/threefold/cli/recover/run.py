@@ -142,7 +142,7 @@ async def recover(given: RecoverOptions) -> None:
                 lock_folder=lock_folder,
                 start=start,
                 find_binaries=parts.binaries,
-                protected=protected_server(parts),
+                protected=protected_server(parts, follows_source=has_source(settings, given.config)),
                 production=given.production,
                 isolated=given.isolated or bool(given.only),
                 databases=given.only or (),

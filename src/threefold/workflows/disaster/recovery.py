@@ -97,8 +97,12 @@ async def _with_last_moment(
     return replace(points, until=await last_moment(choose(usable, extent, Latest()), log, usable, report, now))
 
 
-def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedServer:
-    """Checks the server by the leader's beacon, and by a connection to it. ``by_stores``: as in `awake_leader`."""
+def protected_server(parts: Components, *, by_stores: bool = True, follows_source: bool = False) -> ProtectedServer:
+    """Checks the server by the leader's beacon, and by a connection to it. ``by_stores``: as in `awake_leader`.
+
+    ``follows_source``: the server is a managed database's copy. The loaded settings do not always show that, because
+    `init --from-stores` switches [source] off.
+    """
     asked: LeaderStatus | None = None  # a leader that does not wake up is waited for once
     awaited: LeaderStatus | None = None
 
@@ -128,7 +132,7 @@ def protected_server(parts: Components, *, by_stores: bool = True) -> ProtectedS
             confirms_early=_confirms_early(leader),
             commits_wait=_commits_wait(leader),
             may_spool=parts.settings.failover.without_quorum == "spool",
-            follows_source=parts.settings.source is not None,
+            follows_source=follows_source,
         )
 
     async def answering() -> str:
