@@ -178,11 +178,18 @@ def test_compose_gets_the_real_names(tmp_path: Path, monkeypatch, major: int, se
         ({"host_key": "SHA256:" + "b" * 43}, {}, 17, ["the host key of S1"]),
         ({"password": None, "private_key": "env:NAS"}, {}, 17, ["the login of S1"]),
         ({}, {"files": [{"name": "docs", "path": "/srv/docs"}]}, 17, ["the protected folders"]),
+        ({}, {"system": {"name": "shop", "dsn": "host=pg port=5433"}}, 0, ["the database's port"]),
     ],
 )
 def test_only_what_the_steps_depend_on_outdates_it(tmp_path: Path, store, tables, major, changed) -> None:
     printed = essentials_of(_settings(tmp_path, SFTP), SERVER)
     assert changes(printed, essentials_of(_settings(tmp_path, SFTP | store, **tables), ServerFacts(major))) == changed
+
+
+def test_another_superuser_outdates_it(tmp_path: Path) -> None:
+    printed = essentials_of(_settings(tmp_path), SERVER)
+    now = essentials_of(_settings(tmp_path), replace(SERVER, superuser="admin"))
+    assert changes(printed, now) == ["the database's superuser"]
 
 
 def test_the_first_start_of_an_own_database_outdates_nothing(tmp_path: Path, monkeypatch) -> None:

@@ -19,7 +19,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.errors import ThreefoldError
-from threefold.workflows.sheet.machine import database_service, has_database_service
+from threefold.workflows.sheet.machine import database_service, has_database_service, port_of
 from threefold.workflows.sheet.release import other_standbys
 from threefold.workflows.sheet.server import ServerFacts
 from threefold.workflows.sheet.stores import argument_of, certificates_of, checksum, login_of, stores_on_sheet
@@ -42,6 +42,7 @@ def essentials_of(settings: Settings, facts: ServerFacts) -> Essentials:
     """Collect the facts on which the steps of the sheet depend."""
     stores = stores_on_sheet(settings)
     found = {
+        "the database's port": port_of(settings),
         "the list of stores": ", ".join(sorted(each.name for each in stores)),
         "the protected folders": ", ".join(sorted(path for _, path in file_sets(settings))),
     }
@@ -63,6 +64,7 @@ def _of_store(settings: Settings, store: Store) -> Iterator[tuple[str, str]]:
 
 def _of_server(settings: Settings, facts: ServerFacts) -> Iterator[tuple[str, str]]:
     yield _VERSION, str(facts.major)
+    yield "the database's superuser", facts.superuser
     # The members of a cluster change with each fail-over.
     yield "the way to free commits", str(facts.manager or sorted(other_standbys(facts)))
     if has_database_service(settings):
