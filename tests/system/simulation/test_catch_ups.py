@@ -102,12 +102,12 @@ def stops_waiting_for_a_ready_heir() -> Any:
     ("fault", "known_seed"),  # the seed that is known to detect the fault is tried first
     [
         (names_no_heir, 1),
-        (does_not_repeat_the_heirs, 3),
-        (asks_only_before_the_claim, 30),
-        (admits_every_later_timeline, 3),
-        (takes_a_restarted_server_for_the_newest_heir, 63),
-        (promotes_without_the_second_fence, 7),
-        (stops_waiting_for_a_ready_heir, 15),
+        (does_not_repeat_the_heirs, 6),
+        (asks_only_before_the_claim, 20),
+        (admits_every_later_timeline, 6),
+        (takes_a_restarted_server_for_the_newest_heir, 114),
+        (promotes_without_the_second_fence, 3),
+        (stops_waiting_for_a_ready_heir, 3),
     ],
 )
 def test_a_broken_fence_is_detected(fault: Callable[[], AbstractContextManager[Any]], known_seed: int) -> None:
