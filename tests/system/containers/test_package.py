@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 from collections.abc import Iterator
 
@@ -80,9 +81,19 @@ def _check_recovered(here: BareMachine, crm: Ledger) -> None:
     crm.order()
 
 
+def _check_licences(here: BareMachine) -> None:
+    """Check that the list of parts names Python and a library, and that the package has each text that it names."""
+    listed = here.root("cat /usr/share/doc/threefold/copyright")
+    assert {"python", "psycopg"} <= set(re.findall(r"(?m)^(\S+) \S+: \S", listed))
+    texts = re.findall(r"(?m)^    (.+)", listed)
+    assert any(text.startswith("licenses/python/") for text in texts)
+    here.root(f"cd /usr/lib/threefold/current; ls {shlex.join(texts)}")
+
+
 def test_the_package_needs_nothing_else_and_trusts_the_machine(net: Network) -> None:
     here = BareMachine(net)
     assert " 1 newly installed" in here.enter(INSTALL_DEB)
+    _check_licences(here)
     assert here.user(f"set +e; {_COMPLETE}") == "snapshot"
     assert here.root(f"{_PYTHON} -c 'from threefold.postgres.wal.readers import COMPILED; print(COMPILED)'") == "True"
     assert not re.findall(r"(?m)code object from .*\.py$", here.root(f"{_PYTHON} -v -m threefold --help 2>&1"))
