@@ -72,6 +72,7 @@ async def test_an_operator_leads_an_incident_without_the_database_and_a_viewer_o
             assert (await running.get("/plan/incidents/unknown")).status == 404
 
 
+@pytest.mark.extra
 async def test_with_plan_it_mirrors_and_answers_a_link_that_opens_only_the_plan() -> None:
     address = ("127.0.0.1", free_port())
     async with site() as here:

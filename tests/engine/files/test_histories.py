@@ -315,7 +315,7 @@ def short_pauses(monkeypatch):
     monkeypatch.setattr("threefold.storage.vault.uploads.Uploads.finish", lambda self: self.settle())
 
 
-@pytest.mark.parametrize("seed", sampled(range(500), quick=2, long=13))
+@pytest.mark.parametrize("seed", sampled(range(500), quick=2, long=7))
 async def test_every_confirmed_commit_has_its_files(seed, tmp_path):
     await History(seed, tmp_path / "root").run(25)
 

@@ -85,6 +85,7 @@ async def _long_records(crm: CrmServer) -> dict[str, Row]:
     return rows
 
 
+@pytest.mark.extra
 async def test_last_weeks_numbers_are_one_click_away(crm: CrmServer, company: Company) -> None:
     pass_midnight()
     ada, page = company.ada, company.ada.page
