@@ -56,7 +56,7 @@ async def test_the_advice_replaces_the_synchronous_mode_and_keeps_the_fail_over(
         await second.set(synchronous_commit="local")
         await until(lambda: second.ask("SELECT FROM pg_replication_slots WHERE slot_name = 'threefold_crm'"), "slot")
         said = " ".join((await _printed(here, "check")).split())
-        assert f"synchronous_commit on 127.0.0.1:{second.port}: hides the value of Patroni" in said
+        assert f"synchronous_commit on 127.0.0.1:{second.port} hides the value of Patroni" in said
         assert "threefold_crm is also on the replicas" in said
         await second.sql("ALTER SYSTEM RESET synchronous_commit")
         await second.sql("SELECT pg_reload_conf()")
