@@ -18,6 +18,7 @@ from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore, Unknown
 
 _LATENCY_SAMPLES: Final = 20  # small reads of each store, to measure its current latency
+_MAX_FAILURES_IN_ROW: Final = 2  # of these reads; with a silent store, each one waits for its time limit
 
 
 @dataclass(slots=True)
@@ -79,10 +80,14 @@ async def take_inventory(
 
 async def _measure_latency(store: ObjectStore, status: StoreStatus) -> None:
     """Send small reads to the store, so that its health statistics show its latency. Keep a failure's hint."""
+    failures_in_row = 0
     for _ in range(_LATENCY_SAMPLES):
         answer = await store.read(object_keys.FORMAT)
         status.hint = answer.hint if isinstance(answer, Unknown) else ""
         status.cause = answer.cause if isinstance(answer, Unknown) else ""
+        failures_in_row = failures_in_row + 1 if isinstance(answer, Unknown) else 0
+        if failures_in_row == _MAX_FAILURES_IN_ROW:
+            return
 
 
 async def _add_holdings(
