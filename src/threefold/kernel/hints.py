@@ -46,6 +46,7 @@ _NEEDS_ROOT: Final = (
     r"|locale-gen\b|sysctl -w|loginctl |pg_conftool \d|/usr/share/postgresql-common/pgdg/"
 )
 _USES_FILES: Final = r"chmod [0-7ugoa]|mv [-/']|rm [-/']|mkdir [-/']|ls -l|kill -|head -1 "
+_MANUAL: Final = r"(?<![\w/.-])docs(?=/(?:tutorial|howto|reference|explanation)/[\w/-]+\.md\b)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +72,11 @@ def as_typed(text: str, shell: Shell) -> str:
     text = re.sub(_NEEDS_ROOT, partial(_prefixed, "sudo "), text)
     # The shell opens the file of a redirection before sudo runs.
     return re.sub(" >> /etc/", _appending, text)
+
+
+def with_manual_in(folder: str, text: str) -> str:
+    """Return ``text`` with its pages of the manual, such as docs/howto/recover.md, as paths in ``folder``."""
+    return re.sub(_MANUAL, lambda found: found[0] if _is_quoted(found) else folder, text)
 
 
 def commands_in(text: str) -> Iterator[str]:

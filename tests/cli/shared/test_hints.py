@@ -172,3 +172,12 @@ def test_a_user_who_forgets_sudo_gets_the_command_with_it(place: Path) -> None: 
     done = subprocess.run(command, cwd=place, env={"PATH": str(place)}, capture_output=True, text=True, check=False)
     said = re.sub(r"\\\n *", "", done.stderr)
     assert re.findall(r"run:\s+sudo .*?threefold (.*)", said) == lines, said
+
+
+def test_a_package_names_the_pages_of_its_manual_by_their_paths(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "THREEFOLD_VERSION").touch()
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "runtime"))
+    others = "/srv/docs/howto/a.md, 'docs/howto/b.md' and docs/offer.md"
+    with invocation(for_person=True):
+        text = for_shell(for_shell(f"see docs/howto/stores/sftp.md#keys, not {others}"))
+    assert text == f"see {tmp_path}/docs/howto/stores/sftp.md#keys, not {others}"

@@ -36,6 +36,11 @@ def test_a_shell_reads_a_wrapped_command_as_the_same_arguments(width):
     assert subprocess.check_output(["/bin/sh", "-c", script], text=True).splitlines() == arguments
 
 
+def test_a_shell_command_among_sql_gets_its_own_line():
+    command = "/usr/lib/postgresql/15/bin/pg_checksums --enable -D /var/lib/data"
+    assert wrap(f"-- shell, as postgres: {command}", 80) == f"-- shell, as postgres:\n  {command}"
+
+
 def test_sql_breaks_outside_its_values_and_comments():
     sql = "ALTER SYSTEM SET synchronous_standby_names = 'FIRST 2 (threefold, threefold_files)'; -- and restart it"
     assert wrap(f"on the primary: {sql}", 80).splitlines() == [

@@ -119,7 +119,7 @@ class SecretQuestions:
         secrets = [secret for each in left for secret in each.secrets]
         missing = [secret.title for secret in secrets]
         missing += [f"your consent to {dotted(each.off[0])}" for each in left if not each.secrets]
-        how = "To be asked on a terminal"
+        how = "To be asked again" if self._dialogue.interactive else "To be asked on a terminal"
         if secrets and not self._dialogue.interactive:
             how = f"Set {together([secret.variable for secret in secrets])}, or use a terminal, and run"
         command = f"threefold init {shlex.quote(str(self._config.parent))} --from-stores"

@@ -16,7 +16,8 @@ from typing import Final
 
 from threefold.cli.shared.find_settings import NAME, find_settings
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.hints import Shell, as_typed
+from threefold.kernel.hints import Shell, as_typed, with_manual_in
+from threefold.kernel.installation import manual_folder
 from threefold.kernel.user_shell import calling_shell, naming_settings, program_for_sudo
 
 
@@ -47,9 +48,11 @@ def use_settings(config: Path, system: str | None = None) -> None:
 
 
 def for_shell(text: str) -> str:
-    """Complete the commands in ``text`` for the shell that has called this command."""
+    """Complete the commands in ``text``, and its pages of the manual, for the shell that has called this command."""
     current = _CURRENT.get()
-    return as_typed(text, _shell(current)) if current else text
+    if current is None:
+        return text
+    return with_manual_in(str(manual_folder()), as_typed(text, _shell(current)))
 
 
 def program_as_typed() -> str:

@@ -23,7 +23,7 @@ _SQL: Final = r"(?:ALTER|SELECT|CREATE|GRANT|REVOKE|DROP|REINDEX) "
 # A command begins a line, or follows a colon or an arrow.
 _COMMAND: Final = re.compile(rf"(?:^|[:→](?:{_COLOUR.pattern})? +)(?=(?P<sql>{_SQL})|{_SHELL})")
 _CONFIGURATION: Final = re.compile(
-    r' *(?:#|-- |(?:- "?)?(?:host\w*|local) +\S+ +\S+ +\S+(?: +\S+)?$|\w+ = ["\[]|pre_promote: |ssh-\w+ AAAA)'
+    r' *(?:#|-- (?!shell)|(?:- "?)?(?:host\w*|local) +\S+ +\S+ +\S+(?: +\S+)?$|\w+ = ["\[]|pre_promote: |ssh-\w+ AAAA)'
 )
 _LABEL: Final = re.compile(r" *(?:[-→✓✗!?·] |\d\. |hint: |error: |warning: )?")
 _CONTINUED: Final = " \\"
