@@ -14,6 +14,9 @@ from threefold.assembly.bootstrap.components import open_parts, primary_of
 from threefold.cli.shared.output import Output
 from threefold.cli.up.question import answer_to, may_ask
 from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.cause_words import plain
+from threefold.engine.health.checks import reported
 from threefold.engine.production.judgement import Judgement, judge_primary
 from threefold.engine.production.standing import is_chosen
 from threefold.kernel.clock import SystemClock
@@ -49,6 +52,9 @@ class ProductionCheck:
         self._stays = stays
         self._is_decided = False
         self._has_warned = False
+        self._is_late = False
+        self._has_named_restart = False
+        self._leader: LeaderStatus | None = None  # according to the last judgement
         self._chosen_by: Judgement | None = None  # the judgement at the time of a person's choice
 
     async def __aenter__(self) -> Self:
@@ -92,18 +98,30 @@ class ProductionCheck:
         """Say that `up` still waits for the protection, unless the person knows that it will not begin."""
         if not self._has_warned:
             self._output.note(text)
+            self._is_late = True
 
     async def _until_decided(self) -> None:
         """Judge the primary regularly, until a decision about it is made."""
         while not self._is_decided:
             await SystemClock().sleep(_POLL_S)
             await self.look()
+            if self._is_late and not self._has_named_restart:
+                self._name_restart()
+
+    def _name_restart(self) -> None:
+        """Warn if the leader has started before a change of [system]: with the old dsn, it never finds this primary."""
+        for finding in reported(self._leader.checks) if self._leader else ():
+            if finding.id == "settings-outdated/protect" and "[system]" in finding.cause:
+                self._output.warn(escape(f"{plain(finding.text)}\nhint: {finding.remedy}"))
+                self._has_named_restart = True
 
     async def _judge(self) -> Judgement | None:
         """Return the primary's standing, or None if that is unknown. The DRaaS server judges it in any case."""
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_TIMEOUT_S), open_parts(self._home.settings, verb="look") as parts:
-                return await judge_primary(self._primary, parts.stores, parts.keyring, parts.clock)
+                judgement = await judge_primary(self._primary, parts.stores, parts.keyring, parts.clock)
+                self._leader = judgement.leader
+                return judgement
         return None
 
     async def _choose(self, judgement: Judgement) -> None:

@@ -1,0 +1,35 @@
+"""`threefold up` says why it waits, if the running DRaaS server has started with other settings."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.plain_output import unwrapped
+from tests.support.sites.protect_process import site
+from tests.support.waiting import Polls
+from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.settings.sections import load
+from threefold.cli.shared.output import Output
+from threefold.cli.up.production import ProductionCheck
+from threefold.setup.home import Home
+
+pytestmark = pytest.mark.extra
+
+
+async def test_a_changed_dsn_leads_to_a_restart(monkeypatch, capsys) -> None:
+    async with site() as here:
+        for name, value in here.environment().items():
+            monkeypatch.setenv(name, value)
+        await here.protect()
+        here.config.write_text(here.config.read_text().replace('dsn = "', 'dsn = "connect_timeout=7 '))
+        home = Home(here.home, load(here.config))
+        check = ProductionCheck(home, primary_of(home.settings).dsn, Output(), take_over=False, stays=False)
+
+        async def until_advised() -> None:
+            check.note_wait("still waiting")
+            async for _ in Polls("the advice", every=1):
+                if "before a change of [system]" in (said := unwrapped(capsys.readouterr().err)):
+                    break
+            assert "restart `threefold protect`" in said
+
+        await check.during(until_advised())
