@@ -28,6 +28,11 @@ from typing import Any, NoReturn
 
 CLOCK_AHEAD = Path("/run/clock-ahead")  # seconds; each machine has its own /run
 _FIRST_SPARE_FILE = 512
+_PYTHON = sys.executable
+_ROOT = Path(__file__).parents[3]
+_RESUME = f"import sys; sys.path.append({str(_ROOT)!r}); from tests.system.life.fork_server import resume; resume()"
+_KEEP_THEIR_PROCESS = {"THREEFOLD_UP_RESIDENT", "THREEFOLD_CONSOLE_ASLEEP"}  # the variables that start those programs
+_execve = os.execve
 _utime = os.utime
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -67,11 +72,34 @@ def _import_build() -> None:
         import_module(name)
     import_module("threefold.kernel.version").version()  # asks git once
     import_module("tests.support.key_derivation").install()
+    _use_machine_time()
+    os.execve = _execve_in_place
+    gc.freeze()  # otherwise the first full collection in each process copies all memory pages
+    gc.enable()
+
+
+def _execve_in_place(path: str, arguments: list[str], environment: dict[str, str]) -> NoReturn:
+    """Lets a server that becomes a smaller program keep its children and its signals.
+
+    The launcher would run that program in another process, so a real interpreter takes its place.
+    """
+    if path == sys.executable and not _KEEP_THEIR_PROCESS.isdisjoint(environment):
+        _execve(_PYTHON, [_PYTHON, "-P", "-c", _RESUME, *arguments], environment)
+    _execve(path, arguments, environment)
+
+
+def resume() -> None:
+    """Runs the command line that `_execve_in_place` has passed on. Its children are forked again."""
+    _, sys.executable, *arguments = sys.argv
+    _use_machine_time()
+    sys.argv = arguments[arguments.index("-m") + 1 :]
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+
+
+def _use_machine_time() -> None:
     import_module("threefold.kernel.clock").SystemClock.now = staticmethod(_machine_time)
     os.utime = _utime_on_machine
     os.supports_follow_symlinks.add(os.utime)  # shutil asks
-    gc.freeze()  # otherwise the first full collection in each process copies all memory pages
-    gc.enable()
 
 
 def _machine_time() -> datetime:
