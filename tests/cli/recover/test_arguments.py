@@ -33,7 +33,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         passed["request"] = request
         raise NotFound("no snapshot")
 
-    monkeypatch.setattr(KeyOptions, "settings", SimpleNamespace(files=()))
+    monkeypatch.setattr(KeyOptions, "settings", SimpleNamespace(files=(), source=None))
     monkeypatch.setattr(KeyOptions, "open", parts)
     monkeypatch.setattr(command, "recover_now", recover)
     monkeypatch.setattr(command, "system_id", lambda _parts: "test")
