@@ -194,11 +194,11 @@ def test_django_gets_a_query_from_its_rows_and_the_administrator_is_not_stored(
     assert conninfo_to_dict(settings.system.dsn)["user"] == "threefold"
     assert len(settings.secret(settings.system.password or "")) > 30
     assert PASSWORD.encode() not in _everything_in(settings.folder)
-    # Only these two name the server's first superuser, for `up --admin`.
+    # The name of the server's first superuser is kept for `up --admin`, on the sheet, and in the record of the sheet.
     assert (settings.folder / SUPERUSER_FILE).read_text().strip() == "admin"
-    (settings.folder / SUPERUSER_FILE).unlink()
-    Path(result["sheet"]).unlink()
-    assert b"admin" not in _everything_in(settings.folder)
+    naming = {each.name for each in settings.folder.rglob("*") if each.is_file() and b"admin" in each.read_bytes()}
+    assert naming == {SUPERUSER_FILE, Path(result["sheet"]).name, f".recovery-sheet-{settings.system.name}.json"}
+    assert b"of-admin" not in _everything_in(settings.folder)
 
 
 @pytest.mark.parametrize(
