@@ -1,8 +1,8 @@
-"""The known applications, and which of their files are outside the database.
+"""The known applications: which of their files are outside the database, and where their customers and orders are.
 
-Each application is one file in presets/, with the fields of `Preset` and `PresetFiles`. In a preset's texts,
-``{database}`` is the database's name, ``{instance}`` is that name after its first underscore, and ``{schema}`` is the
-schema of its tables.
+Each application is one file in presets/, with the fields of `Preset`, `PresetFiles` and `PresetQuery`. In a preset's
+texts, ``{database}`` is the database's name, ``{instance}`` is that name after its first underscore, and ``{schema}``
+is the schema of its tables.
 """
 
 from __future__ import annotations
@@ -36,6 +36,18 @@ class PresetFiles:
 
 
 @dataclass(frozen=True, slots=True)
+class PresetQuery:
+    """A read-only query that feeds the emergency desk.
+
+    An application has several if its tables depend on its modules. The first whose tables all exist in one schema
+    applies, and ``{schema}`` stands for that schema. It can differ from the schema that identifies the application.
+    """
+
+    tables: Collection[str]
+    query: str
+
+
+@dataclass(frozen=True, slots=True)
 class Preset:
     """What is known about an application."""
 
@@ -44,6 +56,10 @@ class Preset:
     source: str  # what was run or read
     tables: Collection[str]  # all of them in one schema identify the application
     files: tuple[PresetFiles, ...]
+    # Columns: id, name, email, phone; optionally company, language, city, country, blocked, erased.
+    customers: tuple[PresetQuery, ...] = ()
+    # Columns: id, customer_id, amount (without tax), currency, date.
+    orders: tuple[PresetQuery, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,5 +128,7 @@ def presets() -> Mapping[str, Preset]:
     for file in sorted(Path(__file__).with_name("presets").glob("*.toml")):
         fields = tomllib.loads(file.read_text())
         files = tuple(PresetFiles(**each) for each in fields.pop("files"))
-        found[file.stem] = Preset(**fields, files=files)
+        customers = tuple(PresetQuery(**each) for each in fields.pop("customers", ()))
+        orders = tuple(PresetQuery(**each) for each in fields.pop("orders", ()))
+        found[file.stem] = Preset(**fields, files=files, customers=customers, orders=orders)
     return found
