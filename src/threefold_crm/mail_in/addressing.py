@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from threefold_crm.mail_in import mime, screening, senders
+from threefold_crm.mail_in import deleted_senders, mime, screening, senders
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.mail_in.people import Person
 from threefold_crm.mail_in.screening import Category
@@ -119,6 +119,8 @@ async def _is_from_form(tx: Tx, mail: Mail, own: Collection[str]) -> bool:
 async def _is_known_person(tx: Tx, mail: Mail) -> bool:
     """A form's mailer can be a contact too. It is told from a person by its earlier messages."""
     contacts = await senders.contacts_of(tx, mail.sender)
+    if deleted := await deleted_senders.contact_of(tx, mail.sender):
+        contacts = [deleted]
     if not contacts:
         return False
     earlier = await (await tx.connection.execute(_EARLIER, [mail.sender])).fetchall()

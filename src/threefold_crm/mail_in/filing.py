@@ -25,6 +25,7 @@ from threefold_crm.clocks import case_clocks, case_states
 from threefold_crm.mail_in import (
     accepted_lists,
     addressing,
+    deleted_senders,
     employee_mail,
     outreach_replies,
     parser,
@@ -189,6 +190,7 @@ async def _decide(
     tx: Tx, mail: Mail, key: CaseKey | None, arrived_at: datetime, own_addresses: Collection[str]
 ) -> tuple[Mail, Filed]:
     """Returns the message as it is filed, which for an employee's forward is the original, and the result."""
+    received = mail
     finding = await _loop(tx, mail, own_addresses) or await outreach_replies.take_opt_out(tx, mail)
     finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
     if finding is None and await is_employees_own(tx, mail, key):
@@ -196,6 +198,9 @@ async def _decide(
         mail, finding = (found, None) if isinstance(found, Mail) else (mail, found)
     if finding is not None:
         return mail, await _set_aside(tx, mail, finding, key)
+    if deleted := await deleted_senders.contact_of(tx, mail.sender):
+        category = Category.DELETED_CUSTOMER
+        return received, Filed(Outcome.SET_ASIDE, contact_id=deleted, category=category, reason=deleted_senders.REASON)
     return mail, await enter(tx, mail, key, own_addresses, receipt=await _gets_receipt(tx, mail, arrived_at))
 
 

@@ -41,6 +41,7 @@ class Category(StrEnum):
     TOO_LARGE = "too large"
     UNREADABLE = "unreadable"
     OPT_OUT = "opt-out"
+    DELETED_CUSTOMER = "deleted customer"
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,13 +9,15 @@ from datetime import timedelta
 from typing import Final
 from uuid import UUID
 
-from threefold_crm.mail_in import accepted_lists, addressing, employee_mail, filing, parser
+from threefold_crm.mail_in import accepted_lists, addressing, deleted_senders, employee_mail, filing, parser
 from threefold_crm.mail_in.filing import Filed
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.mail_in.screening import Category, Finding
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import delivery
+from threefold_crm.records import service as records
 from threefold_crm.request_context import Change, Row, Tx
 
 KEPT_AFTER_DISMISSAL: Final = timedelta(days=30)
@@ -38,6 +40,11 @@ _WITHOUT_LIST_NAME: Final = """
     SELECT id, substring(raw FOR 32768) AS head FROM crm.incoming_mail
     WHERE (id = %(id)s OR outcome = 'set aside') AND category = 'bulk' AND list_name = '' AND raw IS NOT NULL
     ORDER BY id <> %(id)s, filed_at DESC LIMIT 1000
+"""
+_OF_DELETED_CUSTOMER: Final = """
+    SELECT id FROM crm.incoming_mail
+    WHERE contact_id = %s AND outcome = 'set aside' AND category = 'deleted customer' AND raw IS NOT NULL
+    ORDER BY arrived_at, id LIMIT %s
 """
 _DISMISS: Final = """
     UPDATE crm.incoming_mail SET outcome = 'dismissed', dismissed_at = now()
@@ -80,6 +87,7 @@ async def file_anyway(tx: Tx, id_: UUID, customer: str = "") -> Filed:
     mail = replace(personal, finding=mail.finding)
     if await filing.is_employees_own(tx, mail, key):
         mail, key = await employee_mail.for_customer(tx, mail, customer, ours), None
+    await deleted_senders.restore(tx, mail.sender)
     async with delivery.together(tx):
         filed = await filing.enter(tx, mail, key, own, receipt=False)
         await filing.store(tx, mail, filed, row["arrived_at"], ours)
@@ -106,6 +114,19 @@ async def accept_list(tx: Tx, id_: UUID) -> Accepted:
         if filed == MAX_FILED_AT_ONCE:
             break
     return Accepted(name, filed, len(waiting) - filed)
+
+
+async def restore_customer(tx: Tx, contact: UUID) -> int:
+    """Restore a contact, and file the messages that arrived while it was deleted. Returns their number."""
+    await filing.lock(tx)  # before the contact's lock, as in each filing
+    await records.restore(tx, RECORD_TYPES["contacts"], contact)
+    waiting = await (await tx.connection.execute(_OF_DELETED_CUSTOMER, [contact, MAX_FILED_AT_ONCE])).fetchall()
+    filed = 0
+    for each in waiting:
+        with suppress(Invalid):  # an employee's message, which waits for the customer's address
+            await file_anyway(tx, each["id"])
+            filed += 1
+    return filed
 
 
 async def dismiss(tx: Tx, ids: list[UUID]) -> int:

@@ -124,7 +124,7 @@ _STORE: Final = """
 """
 # The contacts that have one of the addresses %(spellings)s as a second one: a customer may sign in with another
 # address, and a merge keeps only one of two addresses.
-BY_OTHER_ADDRESS: Final = """
+WITH_OTHER_ADDRESS: Final = """
     WITH RECURSIVE found (id) AS (
         (SELECT contact_id FROM crm.users WHERE lower(email) = ANY(%(spellings)s) AND deleted_at IS NULL
          UNION SELECT kept_id FROM crm.merges m JOIN crm.contacts c ON c.id = m.dropped_id,
@@ -132,6 +132,9 @@ BY_OTHER_ADDRESS: Final = """
                WHERE m.kind = 'contacts' AND m.undone_at IS NULL AND (c.email = address OR m.edits @>
                    jsonb_build_array(jsonb_build_object('old', jsonb_build_object('email', address)))))
         UNION SELECT kept_id FROM crm.merges m JOIN found f ON m.dropped_id = f.id WHERE m.undone_at IS NULL)
+"""
+BY_OTHER_ADDRESS: Final = f"""
+    {WITH_OTHER_ADDRESS}
     SELECT id FROM crm.contacts WHERE id = ANY(ARRAY(TABLE found)) AND deleted_at IS NULL
 """
 # The second part applies the rule of outreach to a contact that consists of the address alone.
