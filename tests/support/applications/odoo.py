@@ -99,7 +99,11 @@ class Odoo:
             "limit_time_real": 0,
         }
         self.settings.write_text("[options]\n" + "".join(f"{name} = {value}\n" for name, value in options.items()))
-        process = self._start("-d", database, "-i", addon.name, "--skip-auto-install", "--stop-after-init")
+        await self.add_module(database, addon.name)
+
+    async def add_module(self, database: str, name: str) -> None:
+        """Installs a module, such as "sale", while the server is stopped."""
+        process = self._start("-d", database, "-i", name, "--skip-auto-install", "--stop-after-init")
         assert await asyncio.to_thread(process.wait, SLOW_S) == 0, self._last_lines()
 
     @asynccontextmanager
