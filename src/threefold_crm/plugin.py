@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from threefold.assembly.bootstrap.components import Components
     from threefold.assembly.bootstrap.crm_plugin import CrmPlugin
-    from threefold.assembly.settings.sections import Settings
     from threefold.engine.undo.rules import ApplicationRules
     from threefold.engine.undo.session import Session
     from threefold.operations.drill.sandbox import Sandbox
@@ -43,10 +42,10 @@ class _Plugin:
 
         return INTERNAL_TABLES
 
-    async def undo_rules(self, settings: Settings, session: Session) -> ApplicationRules:
+    async def undo_rules(self, parts: Components, session: Session) -> ApplicationRules:
         from threefold_crm.wiring.undo_rules import rules_for
 
-        return await rules_for(settings.path(settings.crm.erasures) if settings.crm else None, session)
+        return await rules_for(parts, session)
 
 
 PLUGIN: Final[CrmPlugin] = _Plugin()

@@ -57,6 +57,7 @@ _DOCUMENTS: Final = (
     "configuration/{name}",
     "drills/reports/{name}",
     "drills/summaries/{name}",
+    "erasures/{hash}",
     "incidents/{name}",
     "losses/{name}",
     "plans/{name}",

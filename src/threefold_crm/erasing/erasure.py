@@ -18,7 +18,7 @@ from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.erasing import mail_sources, other_records
-from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.mail_out import rules
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import SYSTEM
@@ -70,7 +70,9 @@ async def erase(tx: Tx, contact_id: UUID, reason: str, ledger: ErasureLedger, ho
         )
     erased, remaining = await _erase(tx, contact_id, hooks)
     row = await _record_erasure(tx, erased, reason[:200], remaining)
-    await ledger.append(erased.contacts, tx.now.isoformat(), erased.messages)
+    at = tx.now.isoformat()
+    merged_contacts = [Entry(contact, at) for contact in erased.contacts[1:]]
+    await ledger.record(tx.connection, [Entry(contact_id, at, frozenset(erased.messages)), *merged_contacts])
     return row
 
 

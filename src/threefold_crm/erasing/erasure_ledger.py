@@ -4,8 +4,8 @@ The ledger is an append-only file of JSON lines, ``{"contact": "<id>", "at": "<t
 further line for each e-mail of the contact adds ``"message": "<SHA-256>"``, because the mailbox may still have it.
 
 Each line is written to disk before the database commits the erasure. After a crash in between, the ledger has one extra
-line, and the next replay erases that contact. Store the file where a recovery of the database does not replace it, and
-include it in your backups.
+line, and the next replay erases that contact. If the settings have stores, they hold the ledger too, so that it
+survives the loss of the site (wiring/ledger.py).
 """
 
 from __future__ import annotations
@@ -13,28 +13,99 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.file_lock import wait_for_lock
 from threefold.kernel.folders import sync_folder
+from threefold.kernel.report import log_event
+from threefold_crm.request_context import Connection
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """The erasure of one contact, with its time and the fingerprints of the erased e-mails."""
+
+    contact: UUID
+    at: str
+    messages: frozenset[bytes] = frozenset()
+
+    def encode(self) -> bytes:
+        """Return the entry's lines. Equal entries have equal bytes."""
+        first = {"contact": str(self.contact), "at": self.at}
+        lines = [first, *({**first, "message": message.hex()} for message in sorted(self.messages))]
+        return "".join(json.dumps(line) + "\n" for line in lines).encode()
+
+
+def entries_in(text: bytes, source: str) -> list[Entry]:
+    """Parse the lines of a ledger that were read from ``source``.
+
+    An incomplete last line is ignored, because its erasure was never committed. Any other invalid line raises Damaged:
+    to skip it would restore a person's data.
+    """
+    found: dict[tuple[UUID, str], set[bytes]] = {}
+    lines = text.split(b"\n")
+    for number, line in enumerate(lines, 1):
+        if not line:
+            continue
+        try:
+            fields = json.loads(line)
+            erasure = (UUID(fields["contact"]), str(fields.get("at", "")))
+            message = bytes.fromhex(fields.get("message", ""))
+        except (ValueError, KeyError, TypeError, AttributeError):
+            if number == len(lines):
+                break
+            raise Damaged(
+                f"invalid line {number} in the erasure ledger",
+                hint=f"restore {source} from a backup; every contact in it must stay erased",
+            ) from None
+        found.setdefault(erasure, set()).add(message)
+    return [Entry(contact, at, frozenset(messages - {b""})) for (contact, at), messages in found.items()]
 
 
 class ErasureLedger:
-    """The ledger file. Several processes may append to it at the same time."""
+    """The ledger file. Several processes may append to it at the same time.
+
+    A ledger with stores overrides `record`, `fetch` and `publish`.
+    """
+
+    is_stored = False
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self.fetched: list[Entry] = []  # entries of the stores that the file may lack
+        self.replaying = asyncio.Lock()  # two tasks must not repeat the same erasure
 
-    async def append(self, contacts: Sequence[UUID], at: str, messages: Sequence[bytes] = ()) -> None:
-        """Append the contacts, and the fingerprints of their e-mails. Returns after fsync."""
-        entries = [{"contact": str(contact), "at": at} for contact in contacts]
-        entries += [{"contact": str(contacts[0]), "at": at, "message": message.hex()} for message in messages]
-        text = "".join(json.dumps(entry) + "\n" for entry in entries)
+    async def record(self, connection: Connection, entries: Sequence[Entry]) -> None:  # noqa: ARG002
+        """Make an erasure durable before ``connection`` commits it. Raises Unavailable."""
+        await self.append(entries)
+
+    async def fetch(self) -> None:
+        """Read the entries that only the stores have. Raises a ThreefoldError if there may be more."""
+
+    async def publish(self, connection: Connection, unlisted: Sequence[Entry]) -> bool:  # noqa: ARG002
+        """Give the stores the entries that they lack, and the ``unlisted`` ones that only the database has.
+
+        Returns False if that has to wait until the database of ``connection`` is production.
+        """
+        return True
+
+    async def save_fetched(self) -> None:
+        """Copy the fetched entries into the file. The stores keep them, so a failure is only logged."""
+        in_file = set(self._in_file())
         try:
-            await asyncio.to_thread(self._append, text.encode())
+            if missing := [entry for entry in self.fetched if entry not in in_file]:
+                await self.append(missing)
+        except Unavailable as error:
+            log_event("cannot copy the stored erasures", level="warning", file=str(self.path), reason=error.message)
+
+    async def append(self, entries: Sequence[Entry]) -> None:
+        """Append the entries to the file. Returns after fsync."""
+        try:
+            await asyncio.to_thread(self._append, b"".join(entry.encode() for entry in entries))
         except OSError as error:
             raise Unavailable(
                 f"cannot write the erasure ledger: {error.strerror}",
@@ -42,36 +113,22 @@ class ErasureLedger:
             ) from error
 
     def read(self) -> list[UUID]:
-        """All erased contacts without duplicates, in the order of their erasures. Raises Damaged."""
-        return list(dict.fromkeys(contact for contact, _ in self._entries()))
+        """All erased contacts without duplicates. Raises Damaged."""
+        return list(dict.fromkeys(entry.contact for entry in self.entries()))
 
     def messages(self) -> set[bytes]:
         """The fingerprints of all erased e-mails. Raises Damaged."""
-        return {message for _, message in self._entries() if message}
+        return {message for entry in self.entries() for message in entry.messages}
 
-    def _entries(self) -> Iterator[tuple[UUID, bytes]]:
-        """The contact and the fingerprint of each line.
+    def entries(self) -> list[Entry]:
+        """The entries of the file and the fetched ones, without duplicates. Raises Damaged."""
+        return list(dict.fromkeys([*self._in_file(), *self.fetched]))
 
-        An incomplete last line is ignored, because its erasure was never committed. Any other invalid line raises
-        Damaged: to skip it would restore a person's data.
-        """
+    def _in_file(self) -> list[Entry]:
         try:
-            lines = self.path.read_bytes().split(b"\n")
+            return entries_in(self.path.read_bytes(), str(self.path))
         except FileNotFoundError:
-            return
-        for number, line in enumerate(lines, 1):
-            if not line:
-                continue
-            try:
-                entry = json.loads(line)
-                yield UUID(entry["contact"]), bytes.fromhex(entry.get("message", ""))
-            except (ValueError, KeyError, TypeError, AttributeError):
-                if number == len(lines):
-                    break
-                raise Damaged(
-                    f"invalid line {number} in the erasure ledger",
-                    hint=f"restore {self.path} from a backup; every contact in it must stay erased",
-                ) from None
+            return []
 
     def _append(self, lines: bytes) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Opens the CRM's database and its erasure ledger from the settings, also for commands that serve no page."""
+"""Opens the CRM's database from the settings, also for commands that serve no page."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from psycopg.conninfo import make_conninfo
 from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.clock import Clock
 from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
-from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.database import conninfo_of as database_conninfo
 
@@ -37,8 +36,3 @@ def all_hosts_of(settings: CrmSettings) -> str:
 def database_of(settings: CrmSettings, clock: Clock, conninfo: str = "") -> Database:
     """Create the CRM's pool of database connections. ``conninfo`` defaults to all hosts of the settings."""
     return Database(conninfo or all_hosts_of(settings), clock, size=settings.crm.connections)
-
-
-def ledger_of(settings: CrmSettings) -> ErasureLedger:
-    """The erasure ledger, a file outside the database: a recovery to an earlier time does not revert it."""
-    return ErasureLedger(settings.path(settings.crm.erasures))

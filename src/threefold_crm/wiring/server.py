@@ -22,7 +22,6 @@ from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.clocks.escalation import escalation
 from threefold_crm.datalog.change_hub import ChangeHub
-from threefold_crm.edge import erasure as edge_erasure
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.app import AppDeps, Pages, create_app, edge_migrations
 from threefold_crm.edge.background import BackgroundTask
@@ -30,6 +29,7 @@ from threefold_crm.edge.metrics import MeasuredApp
 from threefold_crm.edge.read_only_state import ReadOnlyState
 from threefold_crm.edge.site_status import SiteInfo
 from threefold_crm.erasing import erasure
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import import_files, imports
 from threefold_crm.exchange.webhook_delivery import DeliveryWorker
 from threefold_crm.exchange.webhook_sending import WebhookClient
@@ -44,12 +44,12 @@ from threefold_crm.services import Services
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import Migration, crm_set, migrate
 from threefold_crm.sql.server_monitor import split_conninfo
+from threefold_crm.wiring import ledger_replay
 from threefold_crm.wiring.database import (
     CONNECT_TIMEOUT_S,
     all_hosts_of,
     conninfo_of,
     database_of,
-    ledger_of,
     primary_of,
 )
 from threefold_crm.wiring.deferral import DeferralStores
@@ -119,18 +119,15 @@ def load_sample(conninfo: str, seed: int, clock: Clock) -> Company:
         return load_company(connection, seed, clock.now())
 
 
-async def replay_erasures(settings: CrmSettings, database: Database) -> int:
-    """Erase the customers in the erasure ledger that a recovery has restored; returns their number."""
-    return len(await erasure.replay(database, ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)))
-
-
 async def fail_interrupted_imports(database: Database) -> int:
     """Mark the imports of a process that died as failed; returns their number."""
     async with database.write(SYSTEM) as tx:
         return await imports.fail_interrupted(tx)
 
 
-async def prepare_new_primaries(settings: CrmSettings, database: Database, clock: Clock, *, done: bool) -> None:
+async def prepare_new_primaries(
+    settings: CrmSettings, database: Database, ledger: ErasureLedger, clock: Clock, *, done: bool
+) -> None:
     """Loop: after a fail-over, prepare the new primary as `threefold crm serve` prepares the database at its start.
 
     A switch that lost changes may have restored an erased customer. ``done``: the start has already prepared the
@@ -142,7 +139,7 @@ async def prepare_new_primaries(settings: CrmSettings, database: Database, clock
         if writer is not None and (writer.address, writer.timeline) != known:
             if known is not None or not done:
                 await asyncio.to_thread(prepare, settings, database.conninfo)
-                await replay_erasures(settings, database)
+                await ledger_replay.replay_known(database, ledger)
                 if known is None:  # later, running imports may be this process's own
                     await fail_interrupted_imports(database)
             known, done = (writer.address, writer.timeline), True
@@ -154,6 +151,7 @@ def application(
     protection: DeferralStores | None = None,
     sites: Mapping[str, str] | None = None,
     *,
+    ledger: ErasureLedger,
     read_only: bool = False,
     prepared: bool = True,
 ) -> MeasuredApp:
@@ -177,13 +175,14 @@ def application(
         partial(answer_clocks.run, database, clock),
         partial(reminding, database, clock),
         DeliveryWorker(database, clock, WebhookClient(private=crm.webhooks_to_private)).run,
-        partial(prepare_new_primaries, settings, database, clock, done=prepared),
+        partial(prepare_new_primaries, settings, database, ledger, clock, done=prepared),
+        partial(ledger_replay.keep_in_agreement, database, ledger, clock),
         partial(import_files.expire_regularly, database, clock),
-        *mail_tasks(settings, database, clock, ledger_of(settings)),
+        *mail_tasks(settings, database, clock, ledger),
     )
     services = Services(
         live=live,
-        erase=partial(erasure.erase, ledger=ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)),
+        erase=partial(erasure.erase, ledger=ledger, hooks=ledger_replay.HOOKS),
         run_import=partial(imports.run_in_own_transaction, database, clock),
         opt_out=partial(opt_out.by_link, database, lambda: not read_only and accepts_changes(database)),
         mail_sender=crm.mail.name or crm.mail.address or "",

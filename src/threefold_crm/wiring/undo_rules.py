@@ -9,18 +9,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterator, Mapping
-from pathlib import Path
 from typing import Final
 
+from threefold.assembly.bootstrap.components import Components
 from threefold.engine.undo.results import Author
 from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.session import Session
 from threefold.engine.undo.tables import Catalog, ForeignKey, Table
 from threefold.kernel.errors import Refused
 from threefold_crm.erasing import other_records
-from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, FieldType
 from threefold_crm.wiring.internal_tables import INTERNAL, IS_CRM
+from threefold_crm.wiring.stored_erasures import StoredErasures
 
 _HIDDEN: Final = {"blobs", "webhooks", "merges", "deletions"}
 _WITH_RECORD_ID: Final = ("tasks", "taggings", "attachments")
@@ -57,14 +58,18 @@ _AUDIT: Final = """
         crm.acting('device'), $1::jsonb || jsonb_build_object('transaction', pg_current_xact_id()::text))"""
 
 
-async def rules_for(ledger: Path | None, session: Session) -> ApplicationRules:
-    """The CRM's rules for its database, and the general ones for any other. Raises Refused, Damaged."""
+async def rules_for(parts: Components, session: Session) -> ApplicationRules:
+    """The CRM's rules for its database, and the general ones for any other. Raises a ThreefoldError."""
     readable = await session.value(IS_CRM)
     if readable is None:
         return ApplicationRules()
     if not readable:
         raise Refused("the role cannot read the CRM's erasures", hint="name the CRM's own role in [records] dsn")
-    rules = CrmRules(ErasureLedger(ledger) if ledger else None)
+    crm = parts.settings.crm
+    ledger = ErasureLedger(parts.settings.path(crm.erasures)) if crm else None
+    stored: list[Entry] = []
+    await (await StoredErasures.open(parts)).fetch(ledger.entries() if ledger else (), stored)
+    rules = CrmRules(ledger, stored)
     await rules.read_erased(session)
     return rules
 
@@ -73,14 +78,16 @@ class CrmRules(ApplicationRules):
     deletion_mark = "deleted_at"
     records_writes = True
 
-    def __init__(self, ledger: ErasureLedger | None) -> None:
+    def __init__(self, ledger: ErasureLedger | None, stored: Collection[Entry]) -> None:
         self._ledger = ledger
+        self._stored = stored
         self._erased = ""  # ids with commas
         self._first_versions = "{}"
 
     async def read_erased(self, session: Session) -> None:
         contacts = await session.column("SELECT contact_id FROM crm.erasures")
         contacts += self._ledger.read() if self._ledger else []
+        contacts += [entry.contact for entry in self._stored]
         if contacts:
             self._first_versions = await session.value(_NAME_ERASED, other_records.REASON)
             self._erased = await session.value(_ERASED, contacts, list(_OWNERS), self._first_versions)

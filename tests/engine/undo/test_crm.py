@@ -19,7 +19,7 @@ from threefold.kernel.errors import Refused
 from threefold_crm.cases import cases
 from threefold_crm.datalog import verification
 from threefold_crm.erasing import erasure
-from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, merge
@@ -28,6 +28,7 @@ from threefold_crm.records.search import search
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
 from threefold_crm.wiring.server import crm_set, edge_migrations
+from threefold_crm.wiring.stored_erasures import StoredErasures
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 CONTACTS, QUERIES = RECORD_TYPES["contacts"], RECORD_TYPES["queries"]
@@ -183,9 +184,18 @@ async def test_a_record_that_named_an_erased_person_goes_back_only_to_the_erasur
 async def test_an_erasure_that_only_the_ledger_has_counts(here, crm, ledger):
     contact = await customer(crm, "Sappho")
     wrong = await here.commit(f"{DELETE_CASES}; DELETE FROM crm.contacts")
-    await ledger.append([contact], "2026-01-01T00:00:00Z")
+    await ledger.append([Entry(contact, "2026-01-01T00:00:00Z")])
     await here.undo(wrong)
     assert await tables_with(here, "Sappho") == []
+
+
+async def test_an_erasure_that_only_the_stores_have_counts(here, crm):
+    contact = await customer(crm, "Corinna")
+    wrong = await here.commit(f"{DELETE_CASES}; DELETE FROM crm.contacts")
+    async with here.site.parts() as parts:
+        await (await StoredErasures.open(parts)).put([Entry(contact, "2026-01-01T00:00:00Z")])
+    await here.undo(wrong)
+    assert await tables_with(here, "Corinna") == []
 
 
 async def test_an_undo_waits_for_a_running_erasure(here, crm, ledger):

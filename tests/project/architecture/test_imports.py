@@ -23,6 +23,7 @@ LIMITS = {
     "check.run": 450,
     "console.run": 500,
     "crm.links": 200,
+    "crm.mail": 375,
     "crm.run": 875,
     "demo.run": 700,
     "down.run": 150,

@@ -47,7 +47,7 @@ class CrmPlugin(Protocol):
     def internal_tables(self) -> str:
         """Return a query for the OIDs of the CRM's tables whose changes `threefold records` does not list."""
 
-    async def undo_rules(self, settings: Settings, session: Session) -> ApplicationRules:
+    async def undo_rules(self, parts: Components, session: Session) -> ApplicationRules:
         """Read the rules that `threefold records` must follow in the CRM's database, such as who was erased."""
 
 

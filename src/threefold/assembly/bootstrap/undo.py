@@ -40,7 +40,7 @@ async def open_records(
         yield RecordsService(
             past,
             lambda other, typed: live_database(parts, other or database, typed or login),
-            partial(_rules_for, settings),
+            partial(_rules_for, parts),
             audit_trail(parts),
             Timeouts(own.lock_timeout, own.statement_timeout),
             partial(live_sets, parts),
@@ -49,14 +49,14 @@ async def open_records(
         await past.release()
 
 
-async def _rules_for(settings: Settings, session: Session) -> ApplicationRules:
+async def _rules_for(parts: Components, session: Session) -> ApplicationRules:
     """Return the rules for the database of ``session``: those of the included CRM, or the general ones.
 
     Raises Refused for the CRM's database if the CRM is not installed: without its rules, an undo could show or bring
     back a customer who was erased.
     """
     if crm := installed_crm():
-        return await crm.undo_rules(settings, session)
+        return await crm.undo_rules(parts, session)
     if await session.value(_HAS_ERASURES):
         raise Refused(
             "this database belongs to the included CRM, whose rules for erased customers are not installed",

@@ -16,11 +16,14 @@ from threefold_crm.commands.crm.options import (
 )
 from threefold_crm.datalog.change_hub import publish_once
 from threefold_crm.edge import read_only_state
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_in.filing import Filed, Outcome
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model.actor import SYSTEM
-from threefold_crm.wiring.database import database_of, ledger_of, primary_of
+from threefold_crm.wiring.database import database_of, primary_of
+from threefold_crm.wiring.ledger import ledger_of
+from threefold_crm.wiring.ledger_replay import read_ledger
 
 _BLOCK_SIZE: Final = 2**20
 _SENTENCES: Final = {
@@ -41,7 +44,8 @@ def mail_in(given: MailInOptions) -> None:
     with deferring():
         mail = parser.parse(*_read(file))
         settings = load_crm(given.config)
-        filed = execute(_file(settings, mail), output)
+        ledger = ledger_of(settings, given.config, output.warn)
+        filed = execute(_file(settings, ledger, mail), output)
     path = f"/records/{filed.record_kind}/{filed.record_id}" if filed.record_id else "/mail/incoming"
     link = settings.crm.public_url.rstrip("/") + path
     facts = {
@@ -76,10 +80,11 @@ def _read_stream(stream: BinaryIO) -> tuple[bytes, int]:
     return raw, len(raw) + sum(map(len, iter(lambda: stream.read(_BLOCK_SIZE), b"")))
 
 
-async def _file(settings: CrmSettings, mail: Mail) -> Filed:
+async def _file(settings: CrmSettings, ledger: ErasureLedger, mail: Mail) -> Filed:
     own_addresses = [settings.crm.mail.address] if settings.crm.mail.address else []
-    erased = ledger_of(settings).messages()
     async with database_of(settings, SystemClock(), await primary_of(settings, sole=True)) as database:
+        await read_ledger(database, ledger)
+        erased = ledger.messages()
         async with database.write(SYSTEM, filing.REASON) as tx:
             mode = await read_only_state.read(tx.connection)
             if mode.on:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from threefold.assembly import telemetry
 from threefold.assembly.bootstrap import components, keys
-from threefold.assembly.settings.sections import CrmSettings, load, load_crm, read_tables
+from threefold.assembly.settings.sections import CrmSettings, load, load_crm
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
@@ -35,10 +35,13 @@ from threefold_crm.datalog import verification
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.headers import origin_of
 from threefold_crm.edge.invitations import first_administrator, invite_contact
+from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.actor import SYSTEM
+from threefold_crm.wiring import ledger_replay
 from threefold_crm.wiring import server as crm
 from threefold_crm.wiring.database import database_of, primary_of
 from threefold_crm.wiring.deferral import DeferralStores, site_names_by_address
+from threefold_crm.wiring.ledger import has_protection, ledger_of
 
 _DATABASE_TIMEOUT_S = 60.0
 
@@ -51,18 +54,25 @@ def serve(given: ServeOptions) -> None:
     for warning in settings.warnings():
         output.warn(warning)
     sites, protection = _protection(given.config, output)
-    system = load(given.config).system.name if _has_protection(given.config) else ""
+    ledger = ledger_of(settings, given.config, output.warn)
+    system = load(given.config).system.name if has_protection(given.config) else ""
     name = system or settings.crm.listen.rpartition(":")[2]
     metrics = partial(serve_metrics, "crm", name, given.metrics_listen, log_event)
 
     async def prepare() -> bool:
         async with metrics():  # /livez answers while the database is awaited or migrated
-            return await _prepare(settings, output, allow_standby=True)
+            if given.read_only:
+                await _check_for_reading(settings, ledger)
+                return True
+            try:
+                return await _prepare(settings, ledger, output, allow_standby=True)
+            finally:  # also what a single store has shown
+                await ledger.save_fetched()
 
-    prepared = given.read_only or execute(prepare(), output, logs=True, ready=False)
+    prepared = execute(prepare(), output, logs=True, ready=False)
     telemetry.configure(quiet=output.quiet)
     return_large_blocks()  # uploaded files use large blocks
-    app = crm.application(settings, protection, sites, read_only=given.read_only, prepared=prepared)
+    app = crm.application(settings, protection, sites, ledger=ledger, read_only=given.read_only, prepared=prepared)
 
     @asynccontextmanager
     async def serving() -> AsyncIterator[None]:
@@ -76,17 +86,13 @@ def serve(given: ServeOptions) -> None:
     run_public(app, settings.crm.listen, serving, "the CRM")
 
 
-def _has_protection(config: Path) -> bool:
-    return {"store", "keys", "system"} <= read_tables(config).keys()
-
-
 def _protection(config: Path, output: Output) -> tuple[dict[str, str], DeferralStores | None]:
     """The names of the sites by address, and access to the stores, where the settings describe them.
 
     The stores keep the requests that customers send while the database is unavailable, and show the protection.
     That requires the master key.
     """
-    if not _has_protection(config):
+    if not has_protection(config):
         return {}, None
     settings = load(config)
     sites = site_names_by_address(settings) if settings.system.site != settings.recovery.site else {}
@@ -99,7 +105,16 @@ def _protection(config: Path, output: Output) -> tuple[dict[str, str], DeferralS
     return sites, DeferralStores(partial(components.open_parts, settings, verb="crm"))
 
 
-async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool = False) -> bool:
+async def _check_for_reading(settings: CrmSettings, ledger: ErasureLedger) -> None:
+    """Refuse to serve a recovered database with erased customers. A standby gets the erasures from its primary."""
+    async with database_of(settings, SystemClock()) as database:
+        if (await database.watch.check()).writer is not None:
+            await ledger_replay.refuse_restored_customers(database, ledger)
+
+
+async def _prepare(
+    settings: CrmSettings, ledger: ErasureLedger, output: Output, *, allow_standby: bool = False
+) -> bool:
     """Migrate the database, replay the erasure ledger, and mark interrupted imports as failed.
 
     Returns False if the database accepts no writes now, and does none of this then. Without ``allow_standby``, raises
@@ -115,8 +130,7 @@ async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool
     for migration in await asyncio.to_thread(crm.prepare, settings, conninfo):
         log_event("migration applied", file=migration.name)
     async with database_of(settings, clock, conninfo) as database:
-        if erased := await crm.replay_erasures(settings, database):
-            log_event("erasures replayed", people=erased)
+        await ledger_replay.replay_erasures(database, ledger)
         if interrupted := await crm.fail_interrupted_imports(database):
             log_event("interrupted imports marked as failed", imports=interrupted)
     return True
@@ -124,7 +138,7 @@ async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool
 
 async def invite(given: InviteOptions) -> None:
     output, settings = given.output, load_crm(given.config)
-    await _prepare(settings, output)
+    await _prepare(settings, ledger_of(settings, given.config, output.warn), output)
     async with database_of(settings, SystemClock(), await primary_of(settings)) as database:
         token = await first_administrator(database, name=given.name, email=given.email, again=given.again)
     link = join_link(settings, token)
@@ -135,7 +149,7 @@ async def invite(given: InviteOptions) -> None:
 
 async def sample(given: SampleOptions) -> None:
     output, settings = given.output, load_crm(given.config)
-    await _prepare(settings, output)
+    await _prepare(settings, ledger_of(settings, given.config, output.warn), output)
     output.note("creating a sample company")
     company = await asyncio.to_thread(crm.load_sample, await primary_of(settings), given.seed, SystemClock())
     async with database_of(settings, SystemClock(), await primary_of(settings)) as database:
