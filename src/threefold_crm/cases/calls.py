@@ -72,6 +72,15 @@ async def save(tx: Tx, call: Call) -> Row:
     return case
 
 
+async def open_for_unknown_caller(tx: Tx, kind: RecordType, values: Mapping[str, Any]) -> Row:
+    """Open an issue that an employee has entered without a customer, and assign it to that employee.
+
+    Each such issue gets a contact of its own, which the employee can rename or merge with the real customer.
+    """
+    contact = await _new_contact(tx, NewCaller("Unknown caller"))
+    return await cases.open_case(tx, kind, {**values, "contact_id": contact, "assignee_id": tx.actor.user})
+
+
 async def _contact(tx: Tx, caller: UUID | NewCaller) -> UUID:
     """The caller's contact, locked against a merge. It may have been merged since the form was filled in."""
     if isinstance(caller, NewCaller):

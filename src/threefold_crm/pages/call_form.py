@@ -17,6 +17,7 @@ from threefold_crm.pages.query_parameters import id_or_none
 NEW: Final = "new"
 UNSEARCHED: Final = "unsearched"
 QUESTION: Final = "question"
+KINDS: Final = (QUESTION, *REQUEST_KINDS)
 _MAX_TEXT: Final = 19_700  # a message holds the subject too
 _CALLER_FIELDS: Final = (
     Field("full_name"),
@@ -27,7 +28,7 @@ _CALLER_FIELDS: Final = (
 _CALL_FIELDS: Final = (
     Field("subject"),
     Field("body", FieldType.LONG, maximum=_MAX_TEXT),
-    Field("about", FieldType.CHOICE, choices=(QUESTION, *REQUEST_KINDS)),
+    Field("about", FieldType.CHOICE, choices=KINDS),
     Field("priority", FieldType.INTEGER, minimum=1, maximum=4),
     Field("solved", FieldType.BOOLEAN),
     Field("next_step"),

@@ -2,11 +2,12 @@
 
 They show no data, so they need no session. The service worker's script begins with the list of files that it caches
 (the shell). Their URLs contain a digest of the content: when a file changes, the script changes too, and browsers
-fetch both. The script also names the plan's page, so that browsers fetch the offline page again when that changes.
+fetch both. The script also has a digest of the offline pages, which name the company and the plan's page.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 from functools import cache
 from typing import Final
@@ -14,9 +15,11 @@ from typing import Final
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import FileResponse, RedirectResponse
 
+from threefold_crm.mail_in import people
 from threefold_crm.model.serving_site import ServingSite
+from threefold_crm.pages import call_form
 from threefold_crm.pages.rendering import ENVIRONMENT, STATIC, static
-from threefold_crm.services import edge_services_of
+from threefold_crm.services import edge_services_of, services_of
 
 router = APIRouter()
 
@@ -42,6 +45,9 @@ _SHELL: Final = (
     "passkeys.js",
     "offline.js",
     "outage.js",
+    "call.js",
+    "call.css",
+    "employee.css",
     "vendor/htmx.min.js",
     "icons/mark.svg",
 )
@@ -49,7 +55,10 @@ _SHELL: Final = (
 
 @router.get("/sw.js")
 async def service_worker(request: Request) -> Response:
-    script = f"{_worker()}// The plan's page: {json.dumps(edge_services_of(request).site().plan_url)}\n"
+    digest = hashlib.sha256()
+    for for_employee in (False, True):
+        digest.update(_offline_page(request, for_employee=for_employee).body)
+    script = f"{_worker()}// The offline pages: {digest.hexdigest()}\n"
     return Response(script, media_type="text/javascript", headers={"Cache-Control": _REVALIDATE})
 
 
@@ -83,12 +92,20 @@ async def signin(request: Request) -> Response:
 
 
 @router.get("/offline")
-async def offline(request: Request) -> Response:
-    return _page(request, "offline.html")
+async def offline(request: Request, form: str = "") -> Response:
+    return _offline_page(request, for_employee=form == "call")
 
 
-def _page(request: Request, template: str) -> Response:
+def _offline_page(request: Request, *, for_employee: bool) -> Response:
+    company = services_of(request).mail_sender
+    if people.ADDRESS.fullmatch(company):  # the settings have no name
+        company = company.partition("@")[2]
+    context = {"company": company, "for_employee": for_employee, "kinds": call_form.KINDS, "plain_title": True}
+    return _page(request, "offline.html", **context)
+
+
+def _page(request: Request, template: str, **context: object) -> Response:
     body = ENVIRONMENT.get_template(template).render(
-        site=ServingSite(plan_url=edge_services_of(request).site().plan_url)
+        site=ServingSite(plan_url=edge_services_of(request).site().plan_url), **context
     )
     return Response(body, media_type="text/html; charset=utf-8", headers={"Cache-Control": _REVALIDATE})

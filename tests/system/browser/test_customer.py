@@ -113,7 +113,7 @@ async def test_issues_that_are_written_offline_are_sent_once(crm: CrmServer, car
     await carla.check_layout("customer-kept")
 
     await page.goto("/")  # the server does not answer: the offline page is shown
-    await expect(page.get_by_role("heading", name="You are offline")).to_be_visible()
+    await expect(page.get_by_role("heading", name="Our service is interrupted")).to_be_visible()
     await expect(page.locator("[data-entry]")).to_contain_text("The door is stuck")
     await page.get_by_label("Subject").fill("The bell is silent")
     await page.get_by_label("Description").fill("It does not ring.")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator
 
 import pytest
@@ -126,9 +125,7 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await world.two.standby.server.stop("immediate")
     await page.goto("/")
     await expect(page.get_by_role("heading", name="Report an issue")).to_be_visible(timeout=30_000)
-    await expect(page.locator("#away-state")).to_contain_text(
-        re.compile("The system is not available.*printed", re.DOTALL)
-    )
+    await expect(page.get_by_role("heading", level=1)).to_have_text("Our service is interrupted")
     await carla.check_layout("customer-nothing-answers")
     await expect_no_internals(carla)
     for path in ("/signin", "/join#an-invitation"):

@@ -8,7 +8,6 @@ from fastapi import APIRouter, Request, Response
 
 from threefold_crm.cases import calls
 from threefold_crm.model import phone_numbers
-from threefold_crm.model.record_types import REQUEST_KINDS
 from threefold_crm.notifications import events
 from threefold_crm.pages import call_form
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
@@ -25,7 +24,7 @@ _MAX_TEXT: Final = 200
 async def form(request: Request, ctx: CurrentContext) -> Response:
     """The empty form. It reads nothing, so that it also opens while the database is away."""
     require_staff(ctx.actor)
-    return render(request, "employee/call.html", {"kinds": (call_form.QUESTION, *REQUEST_KINDS)})
+    return render(request, "employee/call.html", {"kinds": call_form.KINDS})
 
 
 @router.get("/call/callers")

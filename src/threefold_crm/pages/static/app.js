@@ -191,6 +191,8 @@
     showCurrentMenuEntry();
     const user = document.body.dataset.user;
     if (user) threefold.store.put("notes", user, "user");
+    const frame = document.querySelector(".frame");
+    if (frame) threefold.store.put("notes", frame.matches(".frame-staff"), "employee"); // sw.js chooses the offline page by it
     navigator.serviceWorker?.register("/sw.js").catch(() => {}); // a later visit tries again
     navigator.serviceWorker?.ready.then((registration) => registration.update().catch(() => {}));
   });

@@ -11,11 +11,11 @@
   let timer = null;
   let running = null;
 
-  // Resolves to the cause as a sentence; to "" if saving works, and to null if the server does not answer.
+  // Resolves to the cause as a sentence; to "" if saving works, and to null if not even a proxy answers.
   const fetchCause = async () => {
     try {
       const response = await fetch("/connect/availability", { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
-      if (!response.ok) return response.status >= 500 ? null : "";
+      if (!response.ok) return response.status >= 500 ? "The system does not answer." : "";
       const { detail, read_only: readOnly } = await response.json();
       if (detail) return `${detail[0].toUpperCase()}${detail.slice(1)}.`;
       return readOnly && notice?.dataset.outage === "changes" ? "An administrator has switched off changes." : "";

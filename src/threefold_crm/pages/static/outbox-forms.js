@@ -4,6 +4,7 @@
   const { store, device, outbox } = self.threefold;
   const toast = (...args) => self.threefold.toast?.(...args);
   const ALREADY_SENT = { detail: "this form was already sent before the page closed", hint: "check that it has arrived, or send it again as a second copy" };
+  const MAX_FLUSH_MS = 1500;
   const filesOf = (entry) => entry.fields.map(([, value]) => value).filter((value) => value instanceof Blob);
 
   // UUIDv7. The device generates the record's id, so that it stays the same for each attempt to send the form.
@@ -45,6 +46,7 @@
     const fieldNames = [...form.querySelectorAll("[data-error]")].map((fieldError) => fieldError.dataset.error);
     const otherErrors = fieldProblems(problem, fieldLabels(form), fieldNames);
     showNote(form, problem && (!firstInvalid || otherErrors.length) ? [self.threefold.problemText(problem), ...otherErrors].join(" ") : "", "red");
+    if (problem && !firstInvalid) form.querySelector("[data-form-note]").scrollIntoView({ block: "center" });
   };
 
   const showNote = (form, text, tone = "amber", href = "", action = "") => {
@@ -69,6 +71,13 @@
   // The labels of the form's fields, for the outbox list.
   const fieldLabels = (form) =>
     Object.fromEntries([...form.elements].filter(({ name, labels }) => name && labels?.length).map(({ name, labels }) => [name, labels[0].firstChild.textContent.trim()]));
+
+  // Send a new write after those in the outbox. If they are not sent in time, it has to wait behind them.
+  const writeInOrder = async (entry) => {
+    const findEarlier = async () => (await outbox.all().catch(() => [])).find(outbox.blocksLater);
+    if (await findEarlier()) await Promise.race([flush({ force: true }), new Promise((resolve) => setTimeout(resolve, MAX_FLUSH_MS))]);
+    return (await findEarlier()) ? { outcome: "behind" } : outbox.write(entry);
+  };
 
   const submit = async (form, submitter) => {
     const files = await self.threefold.attach.files(form);
@@ -98,7 +107,7 @@
     const endWatch = self.threefold.waiting.watch(form, { short: !files.length });
     try {
       const editedKey = form.dataset.mends;
-      const result = await outbox.write(entry);
+      const result = await writeInOrder(entry);
       if (result.outcome === "done") {
         if (editedKey) await outbox.discard(editedKey); // not earlier: until then, only the outbox has the text
         handleSuccess(form, result);
@@ -144,13 +153,23 @@
     else toast(text);
   };
 
+  const reasonToWait = (outcome, problem) => {
+    if (outcome === "signed-out") return "You are signed out.";
+    const delay = self.threefold.waiting.reason();
+    if (delay) return delay;
+    if (!navigator.onLine) return "This device has no network.";
+    if (outcome === "behind") return "An earlier message has to be sent first.";
+    if (outcome !== "away") return "The server could not save it now.";
+    if (problem?.detail) return `${problem.detail[0].toUpperCase()}${problem.detail.slice(1)}.`;
+    return "Our service is interrupted, or cannot be reached from here.";
+  };
+
   const saveToOutbox = async (form, entry, { outcome, problem: reported }, editedKey) => {
     const problem = reported && self.threefold.problemForReader(reported);
     await outbox.add({ ...entry, problem });
     if (editedKey && editedKey !== entry.key) await outbox.discard(editedKey); // not earlier: until then, only the old entry has the text
     clearForm(form);
-    const detail = outcome === "away" && problem?.detail ? `${problem.detail[0].toUpperCase()}${problem.detail.slice(1)}.` : "";
-    const reason = outcome === "signed-out" ? "You are signed out." : self.threefold.waiting.reason() || detail || (outcome === "away" ? "There is no connection." : "The server could not save it now.");
+    const reason = reasonToWait(outcome, problem);
     const content = filesOf(entry).length ? "What you entered, with its files," : "Your text";
     showNote(form, `${reason} ${content} is saved on this device and will be sent automatically.`, "amber", "/outbox", "Open the outbox");
     const note = form.querySelector("[data-form-note]");
@@ -273,7 +292,7 @@
   let timer = null;
   const scheduleFlush = (entries) => {
     clearTimeout(timer);
-    const retryTimes = entries.filter(({ state }) => state === "pending").map((entry) => entry.next);
+    const retryTimes = outbox.sendable(entries).map((entry) => entry.next);
     if (retryTimes.length) timer = setTimeout(flush, Math.max(1000, Math.min(...retryTimes) - Date.now()));
   };
 

@@ -1,6 +1,7 @@
 // The outbox: writes that could not be sent are stored on this device and sent again. Shared by pages and the service
 // worker. Sending twice is safe: each write has its own Idempotency-Key, which the server stores with the result. A
-// rejected write waits until the user edits or discards it, and does not block the others.
+// rejected write waits until the user edits or discards it, and does not block the others. Those are sent in the order in
+// which they were written.
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
@@ -8,6 +9,10 @@
   const channel = new BroadcastChannel("threefold-outbox");
   const MAX_WAIT_MS = 5 * 60 * 1000;
   const MAX_CONFLICTS = 8;
+  const MAX_BLOCKING_FAILURES = 3; // a write that the server cannot process must not hold back the later ones forever
+
+  // Whether the server, or a proxy before it, says that it is unavailable. Some proxies have codes of their own.
+  const isAway = ({ status }) => status >= 502;
 
   const notifyChanged = () => {
     channel.postMessage("changed");
@@ -21,8 +26,19 @@
     return (await store.all("outbox")).filter((entry) => !entry.user || entry.user === user).sort((a, b) => a.at - b.at);
   };
 
+  const blocksLater = ({ state, failures = 0 }) => state === "pending" && failures < MAX_BLOCKING_FAILURES;
+
+  // The writes that may be sent next: the pending ones, up to the first for which the later ones wait.
+  const sendable = (entries) => {
+    const pending = entries.filter(({ state }) => state === "pending");
+    const blocking = pending.findIndex(blocksLater);
+    return blocking < 0 ? pending : pending.slice(0, blocking + 1);
+  };
+
   const add = async (entry) => {
-    await store.put("outbox", { state: "pending", at: Date.now(), tries: 0, next: 0, problem: null, ...entry });
+    const latest = (await all()).at(-1)?.at ?? 0;
+    const at = Math.max(Date.now(), latest + 1); // the device's clock may have been set back
+    await store.put("outbox", { state: "pending", at, tries: 0, next: 0, problem: null, ...entry });
     notifyChanged();
     const registration = await self.navigator.serviceWorker?.getRegistration?.();
     await registration?.sync?.register("outbox").catch(() => {}); // without Background Sync, the page's timer sends
@@ -61,19 +77,21 @@
     const unknownDevice = response.status === 403 && String(responseBody?.type).endsWith(":unknown-device"); // the device may be registered again
     if (response.redirected || response.status === 401 || unknownDevice)
       return { outcome: "signed-out", problem: responseBody };
-    if ([502, 503, 504].includes(response.status)) return { outcome: "away", wait, problem: responseBody };
+    if (isAway(response)) return { outcome: "away", wait, problem: responseBody };
     const inProgress = response.status === 409 && wait > 0; // an earlier attempt waits for its commit
-    if (response.status >= 500 || inProgress || [408, 425, 429].includes(response.status)) return { outcome: "later", wait, problem: responseBody };
-    if (response.status === 409) return { outcome: "conflict", wait, problem: responseBody };
+    if (response.status >= 500) return { outcome: "later", failed: true, wait, problem: responseBody };
+    if (inProgress || [408, 425, 429].includes(response.status)) return { outcome: "later", wait, problem: responseBody };
+    if (response.status === 409) return { outcome: "conflict", failed: true, wait, problem: responseBody };
     if (response.ok) return { outcome: "later", wait }; // not this server: for example the login page of a Wi-Fi network
     const detail = response.status === 413 ? "this is too large for the server" : `the server answered ${response.status}`; // from a proxy
     return { outcome: "refused", problem: responseBody || { detail } };
   };
 
-  const withBackoff = (entry, { wait = 0, problem = null }) => {
+  const withBackoff = (entry, { wait = 0, problem = null, failed = false }) => {
+    const failures = (entry.failures ?? 0) + Number(failed);
     const tries = entry.tries + 1;
     const backoff = Math.min(2000 * 2 ** Math.min(tries, 10), MAX_WAIT_MS) * (0.75 + Math.random() / 2);
-    return { ...entry, tries, next: Date.now() + Math.max(wait, backoff), problem };
+    return { ...entry, tries, failures, next: Date.now() + Math.max(wait, backoff), problem };
   };
 
   const sendOne = async (entry) => {
@@ -93,9 +111,12 @@
     self.navigator.locks.request("threefold-outbox", { ifAvailable: true }, async (lock) => {
       if (!lock) return 0;
       let sent = 0;
-      for (const entry of await all()) {
-        if (entry.state !== "pending") continue;
-        if (!force && entry.next > Date.now()) continue;
+      const tried = new Set();
+      const isDue = ({ key, next }) => !tried.has(key) && (force || sent > 0 || next <= Date.now());
+      for (;;) {
+        const entry = sendable(await all()).find(isDue);
+        if (!entry) break;
+        tried.add(entry.key);
         const { outcome, responseBody } = await sendOne(entry);
         if (outcome === "done") {
           sent += 1;
@@ -106,5 +127,5 @@
       return sent;
     });
 
-  threefold.outbox = { all, add, discard, write, send, notifyChanged };
+  threefold.outbox = { all, add, discard, write, send, notifyChanged, blocksLater, sendable, isAway };
 })();

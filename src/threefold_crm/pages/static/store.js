@@ -8,7 +8,8 @@
     (databasePromise ||= new Promise((resolve, reject) => {
       const request = indexedDB.open("threefold", 1);
       request.onupgradeneeded = () => {
-        // "device": the key pair; "skew": seconds; "user": the last user; "intake": message states (pending.js)
+        // "device": the key pair; "skew": seconds; "user": the last user; "employee": whether that is one;
+        // "intake": message states (pending.js)
         request.result.createObjectStore("notes");
         request.result.createObjectStore("outbox", { keyPath: "key" });
       };
