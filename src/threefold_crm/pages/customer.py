@@ -13,9 +13,9 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import RedirectResponse
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.cases import cases, own_cases
+from threefold_crm.cases import calls, cases, own_cases
 from threefold_crm.clocks import case_states
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.errors import Forbidden, Invalid
 from threefold_crm.model.list_query import Filter, ListQuery
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, REQUEST_KINDS, RecordType
 from threefold_crm.pages import downloads, forms
@@ -23,7 +23,7 @@ from threefold_crm.pages.clocks import database_now
 from threefold_crm.pages.next_steps import ENDED, next_step
 from threefold_crm.pages.rendering import page_reply, redirect_reply, render, to_response
 from threefold_crm.readiness.outreach import portal
-from threefold_crm.records import attachments
+from threefold_crm.records import attachments, deleted_customers
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 
@@ -50,6 +50,7 @@ async def home(request: Request, ctx: CurrentContext, after: str | None = None, 
         found = await own_cases.page(connection, ctx.actor, after=after, before=before)
         now = await database_now(connection)
         notices = await portal.notices(connection, ctx.actor.contact)
+        is_closed = await deleted_customers.is_deleted(connection, ctx.actor)
     rows = [{**row, "step": next_step(row, now)} for row in found.rows]
     context = {
         "living": [row for row in rows if row["status"] not in ENDED],
@@ -57,6 +58,7 @@ async def home(request: Request, ctx: CurrentContext, after: str | None = None, 
         "following": found.next,
         "preceding": found.prev,
         "notices": notices,
+        "is_closed": is_closed,
     }
     return render(request, "customer/home.html", context)
 
@@ -66,13 +68,17 @@ async def report_form(request: Request, ctx: CurrentContext, product: str = "") 
     async with ctx.read() as connection:
         products = await _product_choices(connection, ctx)
         notices = await portal.notices(connection, ctx.actor.contact)
-    return render(request, "customer/report.html", {"products": products, "chosen": product, "notices": notices})
+        is_closed = await deleted_customers.is_deleted(connection, ctx.actor)
+    context = {"products": products, "chosen": product, "notices": notices, "is_closed": is_closed}
+    return render(request, "customer/report.html", context)
 
 
 @router.post("/report")
 async def report(request: Request, ctx: CurrentContext) -> Response:
-    """Create a query for a question, and a request of the chosen kind for everything else."""
-    _customers_only(ctx)
+    """Create a query for a question, and a request of the chosen kind for everything else.
+
+    Employees can send this form too: a device that has cached an earlier offline page offers them no other.
+    """
     sent, files = await forms.fields_and_files(request)
     about = sent.get("about", "")
     if about not in ("question", *REQUEST_KINDS):
@@ -84,13 +90,19 @@ async def report(request: Request, ctx: CurrentContext) -> Response:
     if kind.name == "requests":
         values["kind"] = about
 
-    async def work(tx: Tx) -> Reply:
+    async def as_employee(tx: Tx) -> Reply:
+        row = await calls.open_for_unknown_caller(tx, kind, values)
+        await attachments.put_all(tx, kind, row["id"], files)
+        return redirect_reply(f"/records/{kind.name}/{row['id']}", "Saved. Please enter who the customer is.")
+
+    async def as_customer(tx: Tx) -> Reply:
+        await _refuse_deleted_customer(tx)
         await attachments.check_quota(tx, files)
         row = await cases.open_case(tx, kind, values)
         await attachments.put_all(tx, kind, row["id"], files)
         return redirect_reply(f"/cases/{kind.name}/{row['id']}", "Sent. You can follow your issue here.")
 
-    return to_response(await ctx.write(work))
+    return to_response(await ctx.write(as_customer if ctx.actor.is_customer else as_employee))
 
 
 @router.get("/cases/{kind_name}/{case_id}")
@@ -111,6 +123,7 @@ async def answer_case(request: Request, kind_name: str, case_id: str, ctx: Curre
     body = forms.message_text(sent, files).strip()
 
     async def work(tx: Tx) -> Reply:
+        await _refuse_deleted_customer(tx)
         await attachments.check_quota(tx, files)
         message = await cases.answer(tx, kind, id_, body, channel="chat", internal=False)
         await attachments.put_all(tx, kind, id_, files, interaction=message["id"])
@@ -195,6 +208,7 @@ async def _case_context(connection: Connection, ctx: RequestContext, kind: Recor
         "step": next_step(row, await database_now(connection)),
         "may_rate": row["status"] in case_states.RESOLVED[kind.name],
         "ended": row["status"] in ENDED,
+        "is_closed": await deleted_customers.is_deleted(connection, ctx.actor),
     }
 
 
@@ -214,6 +228,14 @@ def _case_of(kind_name: str, case_id: str) -> tuple[RecordType, UUID]:
     if kind_name not in CASES:
         raise NotFound("page not found", hint="go to the start page")
     return RECORD_TYPES[kind_name], forms.id_in_path(case_id)
+
+
+async def _refuse_deleted_customer(tx: Tx) -> None:
+    if await deleted_customers.is_deleted(tx.connection, tx.actor):
+        raise Forbidden(
+            "we cannot accept this, because your customer account is closed",
+            hint="please call us or send us an e-mail, so that we can open it again",
+        )
 
 
 def _customers_only(ctx: RequestContext) -> None:

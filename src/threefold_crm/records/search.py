@@ -46,10 +46,22 @@ async def search(connection: Connection, actor: Actor, text: str, limit: int = 2
     """The best matches first. Text without a letter or digit matches nothing."""
     text = text.replace("\0", " ")
     parts = [
-        _select_for(actor, kind, text)
+        _select_for(kind, text, matching.some_ids(kind, text, repository.scope(actor, kind), _MAX_CANDIDATES))
         for kind in RECORD_TYPES.values()
         if kind.searched and (not actor.is_customer or kind.owner or kind.name in CUSTOMER_READABLE)
     ]
+    return await _best(connection, parts, text, limit)
+
+
+async def search_deleted(connection: Connection, text: str, limit: int) -> list[Hit]:
+    """Search the recently deleted records. The caller checks that the user is an employee."""
+    text = text.replace("\0", " ")
+    kinds = [kind for kind in RECORD_TYPES.values() if kind.searched]
+    parts = [_select_for(kind, text, matching.deleted_ids(kind, text, _MAX_CANDIDATES)) for kind in kinds]
+    return await _best(connection, parts, text, limit)
+
+
+async def _best(connection: Connection, parts: list[Condition], text: str, limit: int) -> list[Hit]:
     statement = matching.filled(
         "SELECT kind, id, title, detail, number FROM ({parts}) found"
         " ORDER BY is_number DESC, starts_with(crm.plain(title), crm.plain({text})) DESC, updated_at DESC, id"
@@ -62,7 +74,7 @@ async def search(connection: Connection, actor: Actor, text: str, limit: int = 2
     return [Hit(**row) for row in await cursor.fetchall()]
 
 
-def _select_for(actor: Actor, kind: RecordType, text: str) -> Condition:
+def _select_for(kind: RecordType, text: str, ids: Condition) -> Condition:
     return matching.filled(
         "(SELECT {kind} AS kind, id, {title} AS title, {detail}::text AS detail, updated_at, {is_number} AS is_number,"
         " {number} AS number FROM {table} WHERE id = ANY(ARRAY({ids})))",
@@ -72,5 +84,5 @@ def _select_for(actor: Actor, kind: RecordType, text: str) -> Condition:
         is_number=matching.whole_number(kind, text),
         number=sql.SQL("number" if kind.name in CASES else "NULL::integer"),
         table=repository.table(kind.name),
-        ids=matching.some_ids(kind, text, repository.scope(actor, kind), _MAX_CANDIDATES),
+        ids=ids,
     )

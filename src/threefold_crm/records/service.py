@@ -208,7 +208,10 @@ async def check_references(connection: Connection, kind: RecordType, values: Map
     if values.get("record_kind") in RECORD_TYPES and values.get("record_id") is not None:
         wanted.append(("record_id", values["record_kind"], values["record_id"]))
     if missing := await repository.missing(connection, wanted, held=case_clocks.case_of(values) is None):
-        raise Invalid("a referenced record does not exist", dict.fromkeys(sorted(missing), "record not found"))
+        fields = dict.fromkeys(sorted(missing), "record not found")
+        if "contact_id" in missing and not actor.is_customer:
+            raise Invalid("contact not found", fields, hint="if it is in the recycle bin, restore it first")
+        raise Invalid("a referenced record does not exist", fields)
 
 
 async def _check_own_case(connection: Connection, actor: Actor, values: Mapping[str, Any]) -> None:

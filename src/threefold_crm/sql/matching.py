@@ -50,6 +50,11 @@ _INDEXED: Final = """
 _RECENT: Final = """
     (SELECT id FROM (SELECT id, {columns} FROM {table} WHERE deleted_at IS NULL AND {others}
                      ORDER BY updated_at DESC, id DESC LIMIT {window}) first WHERE {test})"""
+_DELETED: Final = """
+    SELECT id FROM (SELECT id, {columns} FROM {table} WHERE deleted_at IS NOT NULL
+                    ORDER BY deleted_at DESC, id DESC LIMIT {window}) first
+    WHERE {test} AND NOT EXISTS (SELECT FROM crm.merges WHERE dropped_id = first.id AND undone_at IS NULL)
+    LIMIT {limit}"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +101,6 @@ def first_ids(
     kind: RecordType, text: str, others: Condition, column: str, order: sql.Composable, limit: int
 ) -> Condition:
     """A SELECT of ids that include the first ``limit`` matches of a list. ``order`` sorts ``r`` by ``column``."""
-    numbers = _numbers(kind, text)
     has_index = column in (kind.sort.removeprefix("-"), kind.title, "id")
     return filled(
         _FIRST_IDS,
@@ -105,7 +109,7 @@ def first_ids(
         order=order,
         sorted=sql.Identifier(column) if column != "id" else sql.SQL("true"),
         window=_window(kind, text) if has_index else 0,
-        test=_either(numbers if _is_only_number(kind, text) else [*numbers, _quick_words(kind, text)]),
+        test=_quick_condition(kind, text),
         match=condition(kind, text),
         limit=limit,
     )
@@ -142,6 +146,17 @@ async def ids(connection: Connection, kind: RecordType, text: str, limit: int, *
     """Run `some_ids` for an employee. Without ``words``, a telephone number is looked for in the numbers only."""
     found = some_ids(kind, text, Condition(sql.SQL("true"), []), limit, words=words)
     return [row["id"] for row in await (await connection.execute(found.text, found.params)).fetchall()]
+
+
+def deleted_ids(kind: RecordType, text: str, limit: int) -> Condition:
+    """Select the matches among the records that were deleted last, except merged ones. No word index has them."""
+    return filled(_DELETED, **_names(kind), window=_LIST_WINDOW, test=_quick_condition(kind, text), limit=limit)
+
+
+def _quick_condition(kind: RecordType, text: str) -> Condition:
+    """Return `condition` in the form that is faster without an index."""
+    numbers = _numbers(kind, text)
+    return _either(numbers if _is_only_number(kind, text) else [*numbers, _quick_words(kind, text)])
 
 
 def _window(kind: RecordType, text: str) -> int:

@@ -17,7 +17,7 @@ from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 from threefold_crm.pages import record_forms, typing_context
-from threefold_crm.pages.employee import readings
+from threefold_crm.pages.employee import delete_question, readings
 from threefold_crm.pages.employee.record import record_response
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import (
@@ -244,6 +244,8 @@ async def delete(request: Request, ctx: CurrentContext, kind: str, record: str) 
     require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.DELETE, of.name)
     version = version_of(text_fields(await form_of(request)).get("version", ""))
+    if question := await delete_question.ask(request, ctx, of, [id_]):
+        return question
 
     async def work(tx: Tx) -> Reply:
         back = f"/records/{of.name}"

@@ -14,11 +14,13 @@ from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import kind_of, require_staff
 from threefold_crm.records import related
 from threefold_crm.records import service as records
+from threefold_crm.records.search import search_deleted
 from threefold_crm.request_context import CurrentContext
 
 router = APIRouter(include_in_schema=False)
 _MAX_SUGGESTIONS: Final = 8
 _MAX_RESULTS: Final = 60
+_MAX_DELETED: Final = 10
 _MAX_TEXT: Final = 200
 
 
@@ -28,13 +30,17 @@ async def search(request: Request, ctx: CurrentContext, q: str = "") -> Response
     text = q.strip()[:_MAX_TEXT]
     suggests = request.headers.get("hx-target") == "search-found"
     hits = []
+    deleted = []
     if text:
         async with ctx.read() as connection:
             hits = await records.search(connection, ctx.actor, text, _MAX_SUGGESTIONS if suggests else _MAX_RESULTS)
+            room = _MAX_SUGGESTIONS - len(hits) if suggests else _MAX_DELETED
+            if room:
+                deleted = await search_deleted(connection, text, room)
     order = list(RECORD_TYPES)
     hits_by_kind = sorted(hits, key=lambda hit: order.index(hit.kind))
     groups = [(RECORD_TYPES[name], list(found)) for name, found in groupby(hits_by_kind, key=lambda hit: hit.kind)]
-    context = {"asked": text, "hits": hits, "groups": groups, "full": len(hits) == _MAX_RESULTS}
+    context = {"asked": text, "hits": hits, "deleted": deleted, "groups": groups, "full": len(hits) == _MAX_RESULTS}
     return render(request, "employee/search.html", context)
 
 

@@ -25,7 +25,7 @@ from threefold_crm.pages.query_parameters import OptionalNumber
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, kind_of, require_staff
 from threefold_crm.pages.visibility import shown_fields
-from threefold_crm.records import attachments, related
+from threefold_crm.records import attachments, deleted_customers, related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, RequestContext, Row
 
@@ -33,7 +33,7 @@ router = APIRouter(include_in_schema=False)
 _MAX_MESSAGES: Final = {"queries": 200, "requests": 200, "contacts": 20}  # the newest messages
 # The data that each part of the page needs. The whole page needs all of it.
 _PART_DATA: Final[Mapping[str, frozenset[str]]] = {
-    "record-top": frozenset({"clocks"}),
+    "record-top": frozenset({"clocks", "duplicate"}),
     "record-facts": frozenset(),
     "record-talk": frozenset({"talk", "answer"}),
     "record-words": frozenset({"talk"}),
@@ -104,6 +104,8 @@ async def context_of(  # noqa: C901, PLR0912 - one branch for each part of the p
     if "clocks" in want:
         context["clocks"] = await _clocks(connection, kind, row)
         context["former_id"] = await imports.former_id(connection, id_) if kind.name == "queries" else None
+    if "duplicate" in want and kind.name == "contacts":
+        context["duplicate"] = await deleted_customers.duplicate_of(connection, row)
     if "talk" in want:
         context |= await _talk(connection, ctx, kind, row)
         if kind.name == "contacts":

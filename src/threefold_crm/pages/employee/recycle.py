@@ -8,6 +8,8 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
+from threefold.kernel.words import plural
+from threefold_crm.mail_in import set_aside
 from threefold_crm.model import permissions
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
@@ -19,6 +21,7 @@ from threefold_crm.records import service as records
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
 router = APIRouter(include_in_schema=False)
+_MAX_TEXT: Final = 200
 _FOR_EMPLOYEES: Final = (
     "contacts",
     "accounts",
@@ -36,13 +39,20 @@ _FOR_ADMINISTRATORS: Final = ("users", "teams", "policies")
 
 @router.get("/bin")
 async def recycle_bin(
-    request: Request, ctx: CurrentContext, kind: str = "contacts", after: str | None = None, before: str | None = None
+    request: Request,
+    ctx: CurrentContext,
+    kind: str = "contacts",
+    q: str = "",
+    after: str | None = None,
+    before: str | None = None,
 ) -> Response:
     of = kind_of(kind)
     require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.HISTORY, of.name)
+    text = q.replace("\0", " ").strip()[:_MAX_TEXT] if of.searched else ""
+    pairs = [("kind", of.name), ("q", text)] if text else [("kind", of.name)]
     async with ctx.read() as connection:
-        query = ListQuery(sort="-deleted_at", after=after, before=before, deleted=True)
+        query = ListQuery(sort="-deleted_at", after=after, before=before, deleted=True, text=text)
         found = await records.page(connection, ctx.actor, of, query)
         titles = await related.titles_in(connection, of, found.rows)
     context = {
@@ -51,7 +61,9 @@ async def recycle_bin(
         "rows": found.rows,
         "titles": titles,
         "can_restore": permissions.allows(ctx.actor, permissions.Permission.DELETE, of.name),
-        **listing.pager("/bin", [("kind", of.name)], found.prev, found.next),
+        "text": text,
+        "address": listing.address("/bin", pairs),
+        **listing.pager("/bin", pairs, found.prev, found.next),
     }
     return render(request, "employee/bin.html", context)
 
@@ -92,8 +104,11 @@ async def restore(request: Request, ctx: CurrentContext, kind: str, record: str,
     to = f"/records/{of.name}/{id_}"
 
     async def work(tx: Tx) -> Reply:
-        await records.restore(tx, of, id_)
         message = f"{of.word.capitalize()} restored, with everything that was deleted with it."
+        if of.name != "contacts":
+            await records.restore(tx, of, id_)
+        elif filed := await set_aside.restore_customer(tx, id_):
+            message += f" Filed {plural(filed, 'e-mail')} that arrived in the meantime."
         return (
             redirect_reply(to, message)
             if goto == "record"

@@ -99,6 +99,16 @@
     focusTarget.focus();
   });
 
+  // The server answers the deletion of an active customer with a dialog.
+  document.addEventListener("htmx:afterSettle", () => {
+    const dialog = document.querySelector("#delete-question:not([data-opened])");
+    if (!dialog) return;
+    dialog.dataset.opened = "";
+    dialog.addEventListener("close", () => dialog.remove());
+    dialog.addEventListener("htmx:afterRequest", ({ detail }) => detail.successful && dialog.close());
+    dialog.showModal();
+  });
+
   // Do not update a list while rows are selected in it.
   document.addEventListener("htmx:beforeRequest", (event) => {
     const { target, requestConfig } = event.detail;
