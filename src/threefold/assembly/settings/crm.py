@@ -40,8 +40,8 @@ class Crm(Section):
     )
     erasures: Path = Field(
         default=Path("crm/erasures.jsonl"),
-        description="The erasure ledger: ids of customers who were erased on request, with the times. Keep it on "
-        "another disk than the database; it is replayed after every recovery.",
+        description="The file of the erasure ledger: ids of customers who were erased on request, with the times. "
+        "Without stores, keep it on another disk than the database; it is replayed after every recovery.",
     )
     webhooks_to_private: bool = Field(
         default=False,

@@ -310,7 +310,8 @@ def _summary(made: Made) -> Iterator[tuple[str, str]]:
         yield "at the site", f"{together(at_site)}; if the database moves, correct at_site in each [[store]]"
     yield "needs", "; ".join(need.what for need in made.reading.facts.needs)
     if settings.crm is not None:
-        yield "erasures", f"no store has the CRM's ledger: copy it to {settings.path(settings.crm.erasures)}"
+        ledger = settings.path(settings.crm.erasures)
+        yield "erasures", f"read from the stores; copy the ledger of an earlier release to {ledger}"
 
 
 def held_lines(held: Sequence[Held], heading: str) -> Iterator[str]:

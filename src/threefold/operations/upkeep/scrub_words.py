@@ -37,7 +37,9 @@ def loss(report: ScrubReport) -> Damaged:
     named = ", ".join(report.lost[:3]) + (f" and {len(report.lost) - 3} more" if len(report.lost) > 3 else "")
     point = report.newest_point
     if all(key.startswith("documents/") for key in report.lost):
-        hint = "recovery is not affected; if this key file is up to date, delete the damaged documents by hand"
+        has_erasures = any(key.startswith("documents/erasures/") for key in report.lost)
+        effect = "a running CRM stores a missing erasure again" if has_erasures else "recovery is not affected"
+        hint = f"{effect}; if this key file is up to date, delete the damaged documents by hand"
     elif all(key.startswith("files/") for key in report.lost):
         hint = (
             "the database is not affected; the files agent stores the present files again, and `threefold list` "
