@@ -16,10 +16,6 @@ from threefold_crm.request_context import Connection, Row, Tx
 _NEWSLETTER: Final = Finding(
     Category.BULK, "The message came through the company's group, and looks like a newsletter."
 )
-_STAFF_DOMAINS: Final = """
-    SELECT DISTINCT lower(split_part(email, '@', 2)) AS domain FROM crm.users
-    WHERE role <> 'customer' AND active AND deleted_at IS NULL
-"""
 _ALL: Final = """
     SELECT l.name, l.accepted_at, u.full_name AS who
     FROM crm.accepted_lists l LEFT JOIN crm.users u ON u.id = l.accepted_by ORDER BY l.name
@@ -34,7 +30,7 @@ async def admit(tx: Tx, mail: Mail, own_addresses: Collection[str], *, has_case:
     via, finding = mail.via, mail.finding
     if via is None or finding is None or finding.category is not Category.BULK or not mail.sender:
         return mail
-    domains = [row["domain"] for row in await (await tx.connection.execute(_STAFF_DOMAINS)).fetchall()]
+    domains = await senders.staff_domains(tx.connection)
     is_own = via.belongs_to(own_addresses)
     # An employee's domain can be that of a public provider. So its list gets no more than a Reply-To: it can name the
     # customer of a new case, without a receipt.

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from threefold_crm.mail_in import deleted_senders, mime, screening, senders
+from threefold_crm.mail_in import deleted_senders, mime, screening, senders, shared_mailboxes
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.mail_in.people import Person
 from threefold_crm.mail_in.screening import Category
@@ -101,6 +101,8 @@ async def _is_from_form(tx: Tx, mail: Mail, own: Collection[str]) -> bool:
     is_own = screening.is_own_address(mail.sender, own)
     if not is_own and await senders.employee_name(tx.connection, mail.sender):
         return False
+    if mail.shared_mailbox or await shared_mailboxes.forwarder_of(tx, mail, own):
+        return False
     if screening.is_own_address(mail.reply_to, own) or screening.is_no_reply(mail.reply_to):
         return False
     if is_own or screening.is_from_own_site(mail.sender, mail.reply_to, own):
@@ -126,7 +128,7 @@ async def _is_known_person(tx: Tx, mail: Mail) -> bool:
     earlier = await (await tx.connection.execute(_EARLIER, [mail.sender])).fetchall()
     named = {row["reply_to"][0] for row in earlier if row["reply_to"]} - {mail.reply_to}
     wrote_alone = any(row["reply_to"] == [] for row in earlier)
-    if mail.references or (await tx.connection.execute(_LOGIN, [contacts])).rowcount:
+    if mail.references or await senders.has_login(tx.connection, contacts):
         return True
     return len(named) < _MIN_FORM_USERS and (wrote_alone or await senders.is_confirmed(tx.connection, contacts[0]))
 
@@ -137,4 +139,3 @@ def _domain(address: str) -> str:
 
 _OPENER: Final = "SELECT sender, mailer, reply_to FROM crm.incoming_mail WHERE record_id = %s AND outcome = 'issue'"
 _EARLIER: Final = "SELECT reply_to FROM crm.incoming_mail WHERE sender = %s ORDER BY arrived_at DESC LIMIT 20"
-_LOGIN: Final = "SELECT FROM crm.users WHERE contact_id = ANY(%s) AND deleted_at IS NULL"

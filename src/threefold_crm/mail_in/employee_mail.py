@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Final
 
 from threefold_crm.mail_in import bounces, forwards, lists, people, quotes, screening, senders
@@ -16,6 +17,10 @@ _NO_FORWARD: Final = Finding(Category.EMPLOYEE, "An employee sent this message, 
 _UNCLEAR: Final = Finding(
     Category.EMPLOYEE, "An employee forwarded this message, and it is unclear who the customer is."
 )
+UNCLEAR_MAILBOX: Final = Finding(
+    Category.EMPLOYEE,
+    "A mailbox that may be the company's forwarded this message, and it is unclear who the customer is.",
+)
 
 
 async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mail | Finding:
@@ -23,10 +28,10 @@ async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mai
     found = await asyncio.to_thread(forwards.originals, mail)
     domains = {lists.domain_of(each) for each in (mail.sender, *own_addresses)}
     for original in found:
-        if not await _can_be_customer(tx, original.sender, own_addresses):
+        if original.sender == mail.sender or not await _can_be_customer(tx, original.sender, own_addresses):
             continue
         # An unknown address in, above or below the company's domain can be a colleague's.
-        is_inside = any(lists.are_related(lists.domain_of(original.sender), each) for each in domains)
+        is_inside = lists.is_within(lists.domain_of(original.sender), domains)
         if not is_inside or await senders.contacts_of(tx, original.sender):
             return original
     return _UNCLEAR if found or quotes.FORWARD_SUBJECT.match(mail.subject) else _NO_FORWARD
@@ -43,6 +48,8 @@ async def for_customer(tx: Tx, mail: Mail, address: str, own_addresses: Collecti
         raise Invalid(
             f"the customer's address {problem}", {"customer": problem}, hint="enter the address that gets the answers"
         )
+    if customer.address == mail.sender:  # the mailbox is a customer's after all
+        return replace(mail, shared_mailbox="")
     found = await asyncio.to_thread(forwards.originals, mail)
     same = (each for each in found if each.sender == customer.address)
     return next(same, None) or forwards.without_original(mail, customer)

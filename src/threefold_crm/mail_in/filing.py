@@ -11,7 +11,7 @@ internal. Messages of programs make no record at all, so that they cause no noti
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
@@ -32,11 +32,13 @@ from threefold_crm.mail_in import (
     returned,
     screening,
     senders,
+    shared_mailboxes,
     stored,
 )
 from threefold_crm.mail_in.bodies import File
 from threefold_crm.mail_in.parser import Mail, Remark
 from threefold_crm.mail_in.screening import Category, Finding
+from threefold_crm.mail_in.shared_mailboxes import Forwarder
 from threefold_crm.mail_out import copies, queue, threads
 from threefold_crm.mail_out.threads import CaseKey
 from threefold_crm.model.errors import Conflict
@@ -140,7 +142,7 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
         "addresses": addressing.of_people(mail, own_addresses),
         "via": mail.named_by,
         "html_digest": stored.digest_of(mail.text) if mail.has_html and not is_aside else None,
-        "forwarded_by": mail.remark.employee.address if mail.remark else "",
+        "forwarded_by": mail.remark.employee.address if mail.remark else mail.shared_mailbox,
         "list_name": mail.list_name if is_aside else "",
     }
     row = (await (await tx.connection.execute(_STORE, values)).fetchall())[0]
@@ -182,19 +184,25 @@ def _is_temporary(error: Exception) -> bool:
 
 
 async def is_employees_own(tx: Tx, mail: Mail, key: CaseKey | None) -> bool:
-    """Whether an employee sent the message and it belongs to no case. `enter` would make the employee a customer."""
-    return bool(await senders.employee_name(tx.connection, mail.sender)) and not await _lock_case(tx, key)
+    """Whether an employee or a shared mailbox sent a message without a case. `enter` would make that a customer."""
+    is_internal = bool(mail.shared_mailbox or await senders.employee_name(tx.connection, mail.sender))
+    return is_internal and not await _lock_case(tx, key)
 
 
 async def _decide(
     tx: Tx, mail: Mail, key: CaseKey | None, arrived_at: datetime, own_addresses: Collection[str]
 ) -> tuple[Mail, Filed]:
     """Returns the message as it is filed, which for an employee's forward is the original, and the result."""
+    forwarder = await shared_mailboxes.forwarder_of(tx, mail, own_addresses)
+    if forwarder is Forwarder.COMPANY or (forwarder and not await _lock_case(tx, key)):
+        mail = replace(mail, shared_mailbox=mail.sender)
     received = mail
     finding = await _loop(tx, mail, own_addresses) or await outreach_replies.take_opt_out(tx, mail)
     finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
     if finding is None and await is_employees_own(tx, mail, key):
         found = await employee_mail.as_original(tx, mail, own_addresses)
+        if forwarder is Forwarder.UNCLEAR or (forwarder and isinstance(found, Finding)):
+            found = employee_mail.UNCLEAR_MAILBOX
         mail, finding = (found, None) if isinstance(found, Mail) else (mail, found)
     if finding is not None:
         return mail, await _set_aside(tx, mail, finding, key)
@@ -265,7 +273,8 @@ async def _open_query(tx: Tx, mail: Mail, contacts: list[UUID], *, receipt: bool
 
 
 async def _add_remark(tx: Tx, remark: Remark, query: Row) -> None:
-    heading = f"{await senders.employee_name(tx.connection, remark.employee.address)} forwarded this e-mail"
+    address = remark.employee.address
+    heading = f"{await senders.employee_name(tx.connection, address) or address} forwarded this e-mail"
     values = {
         "contact_id": query["contact_id"],
         "query_id": query["id"],
@@ -280,6 +289,8 @@ async def _add_remark(tx: Tx, remark: Remark, query: Row) -> None:
 
 async def _add_message(tx: Tx, mail: Mail, contacts: list[UUID], kind: str, case: Row) -> Filed:
     employee = await senders.employee_name(tx.connection, mail.sender)
+    if mail.shared_mailbox and case["contact_id"] not in contacts:
+        employee = mail.shared_mailbox
     contact, warning = case["contact_id"], _EMPLOYEE_WARNING if employee else ""
     if not employee and contact not in contacts:
         contact = contacts[0] if contacts else await senders.create_unconfirmed(tx, mail.sender, mail.sender_name)

@@ -80,8 +80,12 @@ def originals(mail: Mail) -> list[Mail]:
     lines = content.text.split("\n")
     if found := inline_in(lines, mail.subject, Person(mail.sender_name, mail.sender)):
         return _inline_originals(mail, lines, found, tuple(content.files))
-    is_inline = any(quotes.FORWARD_LINE.match(_bare(each)) for each in lines[:_MAX_OWN_LINES])
-    return [] if is_inline else _attached_originals(mail)
+    return [] if _announces_forward(lines) else _attached_originals(mail)
+
+
+def has_message(mail: Mail) -> bool:
+    """Whether a message has another one attached, or announces one in its text."""
+    return bool(_messages(mail.files)) or _announces_forward(mail.text.split("\n"))
 
 
 def authors(mail: Mail) -> set[str]:
@@ -114,6 +118,10 @@ def inline_in(lines: list[str], subject: str, forwarder: Person) -> list[Inline]
         found.append(inline)
         start, end, subject, forwarder = inline.start, inline.limit, inline.subject, inline.author
     return found
+
+
+def _announces_forward(lines: list[str]) -> bool:
+    return any(quotes.FORWARD_LINE.match(_bare(each)) for each in lines[:_MAX_OWN_LINES])
 
 
 def _messages(files: Iterable[File]) -> list[File]:

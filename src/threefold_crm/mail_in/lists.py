@@ -7,7 +7,7 @@ X-Original-Sender. Mailman names the author in Reply-To or, if replies go to the
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -22,7 +22,10 @@ _CAMPAIGN_SENDER: Final = re.compile(r"(newsletters?|news|marketing)@")
 _HOST: Final = re.compile(r"(?:mailto:[^@<>\s]{1,200}@|https?://)([\w.-]+)")
 # Any person can get an address there, so it is no group of the company, even if the CRM has one too.
 _PUBLIC_PROVIDER: Final = re.compile(
-    r"(gmail|googlemail|outlook|hotmail|live|msn|yahoo|aol|icloud|me|gmx|web|t-online|proton|protonmail|mail|yandex|qq)"
+    r"(gmail|googlemail|outlook|hotmail|live|msn|yahoo|aol|icloud|me|gmx|web|t-online|proton|protonmail|mail|yandex|qq"
+    r"|ymail|mac|pm|fastmail|zoho|zohomail|tuta|tutanota|hey|posteo|mailbox|freenet|arcor|bluewin|orange|wanadoo|free"
+    r"|sfr|laposte|libero|virgilio|tiscali|seznam|wp|o2|onet|interia|online|telia|ziggo|telenet|skynet|btinternet|sky"
+    r"|comcast|verizon|att|sbcglobal|bigpond|uol|bol|sapo|ukr|inbox|bk|rambler|163|126|sina|naver|daum|rediffmail)"
     r"(\.com?)?\.[a-z]{2,3}"
 )
 _GOOGLE_HOSTS: Final = ("googlegroups.com", "groups.google.com")
@@ -52,7 +55,7 @@ class MailingList:
 
     def belongs_to(self, own_addresses: Collection[str]) -> bool:
         """Whether the list is the company's: in the CRM's domain, or above or below it."""
-        if _PUBLIC_PROVIDER.fullmatch(self.domain):
+        if is_public(self.domain):
             return screening.is_own_address(self.address, own_addresses)
         return any(are_related(self.domain, domain_of(each)) for each in own_addresses)
 
@@ -84,6 +87,16 @@ def list_of(headers: Part, sender: Person, label: str) -> MailingList | None:
 
 def domain_of(address: str) -> str:
     return address.partition("@")[2].lower()
+
+
+def is_public(domain: str) -> bool:
+    """Whether the domain is that of a well-known public mail provider."""
+    return _PUBLIC_PROVIDER.fullmatch(domain) is not None
+
+
+def is_within(domain: str, company_domains: Iterable[str]) -> bool:
+    """Whether the domain is one of the company's, or above or below one. A public provider's never is."""
+    return not is_public(domain) and any(are_related(domain, each) for each in company_domains if not is_public(each))
 
 
 def are_related(first: str, second: str) -> bool:

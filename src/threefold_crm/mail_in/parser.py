@@ -54,6 +54,7 @@ class Mail:
     ``fingerprint``: the same for each copy of the message. ``references``: Message-IDs, the newest first.
     ``finding``: why it is not an ordinary message of a person. ``raw``: its source, or the start of a too large one.
     ``mailer``: the address in From, if ``sender`` is taken from Reply-To.
+    ``shared_mailbox``: the sender, if the message is a forward from a mailbox that may be the company's.
     ``author``: who wrote the message, if a rule of the sender's mailbox forwarded it.
     ``via``: the list that passed it on. ``list_name``: by which an employee can accept that list.
     ``has_html``: the source has the text as HTML. ``addresses``: all that its headers and texts name.
@@ -86,6 +87,7 @@ class Mail:
     has_html: bool = False
     addresses: tuple[str, ...] = ()
     remark: Remark | None = None
+    shared_mailbox: str = ""
 
     @property
     def named_by(self) -> str:

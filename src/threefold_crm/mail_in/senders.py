@@ -25,6 +25,11 @@ _CONTACTS_BY_OTHER_ADDRESS: Final = f"{copies.BY_OTHER_ADDRESS} ORDER BY id FOR 
 _EMPLOYEE: Final = """
     SELECT full_name FROM crm.users WHERE lower(email) = %s AND role <> 'customer' AND active AND deleted_at IS NULL
 """
+_STAFF_DOMAINS: Final = """
+    SELECT DISTINCT lower(split_part(email, '@', 2)) AS domain FROM crm.users
+    WHERE role <> 'customer' AND active AND deleted_at IS NULL
+"""
+_LOGIN: Final = "SELECT FROM crm.users WHERE contact_id = ANY(%s) AND deleted_at IS NULL"
 _TAGGINGS: Final = """
     FROM crm.tags t JOIN crm.taggings g ON g.tag_id = t.id JOIN crm.contacts c ON c.id = g.record_id
     WHERE lower(t.name) = lower(%(tag)s) AND t.deleted_at IS NULL AND g.deleted_at IS NULL AND c.deleted_at IS NULL
@@ -47,6 +52,16 @@ async def employee_name(connection: Connection, address: str) -> str:
     """The name of the active employee with this address; empty if there is none."""
     row = await (await connection.execute(_EMPLOYEE, [address])).fetchone()
     return row["full_name"] if row else ""
+
+
+async def staff_domains(connection: Connection) -> list[str]:
+    """The domains of the active employees' addresses."""
+    return [row["domain"] for row in await (await connection.execute(_STAFF_DOMAINS)).fetchall()]
+
+
+async def has_login(connection: Connection, contacts: list[UUID]) -> bool:
+    """Whether one of these contacts is a user of the portal."""
+    return (await connection.execute(_LOGIN, [contacts])).rowcount > 0
 
 
 async def create_unconfirmed(tx: Tx, address: str, name: str) -> UUID:

@@ -24,7 +24,7 @@ KEPT_AFTER_DISMISSAL: Final = timedelta(days=30)
 MAX_FILED_AT_ONCE: Final = 50
 
 _SELECT: Final = """
-    SELECT fingerprint, arrived_at, category, reason, sender, cc, addresses, raw FROM crm.incoming_mail
+    SELECT fingerprint, arrived_at, category, reason, sender, cc, addresses, forwarded_by, raw FROM crm.incoming_mail
     WHERE id = %s AND outcome IN ('set aside', 'dismissed') AND raw IS NOT NULL FOR UPDATE
 """
 _LIST_OF: Final = """
@@ -155,7 +155,7 @@ async def _name_lists(tx: Tx, id_: UUID) -> None:
 
 def _as_personal(mail: Mail, row: Row) -> Mail:
     """The message with the person behind it as its sender: a contact form names that person in Reply-To."""
-    mail = replace(mail, fingerprint=bytes(row["fingerprint"]))
+    mail = replace(mail, fingerprint=bytes(row["fingerprint"]), shared_mailbox=row["forwarded_by"])
     if mail.author and mail.author.address == row["sender"]:  # a rule forwarded it
         mail = parser.from_author(mail, [mail.sender])
     if row["category"] == Category.TOO_LARGE:

@@ -29,7 +29,8 @@ _PAGE: Final = """
     SELECT id, arrived_at, filed_at, outcome, category, reason, sender, sender_name, subject, preview, record_kind,
            record_id, raw IS NOT NULL AND outcome IN ('set aside', 'dismissed') AS can_be_filed, list_name,
            EXISTS (SELECT FROM crm.users u WHERE lower(u.email) = sender AND role <> 'customer' AND active
-                   AND deleted_at IS NULL) AS is_from_employee
+                   AND deleted_at IS NULL)
+               OR forwarded_by <> '' AND forwarded_by = sender AS is_from_employee
     FROM crm.incoming_mail
     WHERE {which} AND (%(at)s::timestamptz IS NULL OR (filed_at, id) {operator} (%(at)s::timestamptz, %(id)s))
     ORDER BY filed_at {direction}, id {direction} LIMIT %(limit)s
@@ -40,7 +41,7 @@ _SOURCE: Final = """
     FROM crm.incoming_mail, generate_series(1, octet_length(raw), %(piece)s::integer) start
     WHERE id = %(id)s ORDER BY start
 """
-_FORWARDED: Final = "SELECT sender FROM crm.incoming_mail WHERE id = %s AND forwarded_by <> ''"
+_FORWARDED: Final = "SELECT sender FROM crm.incoming_mail WHERE id = %s AND forwarded_by NOT IN ('', sender)"
 _MAILBOX: Final = """
     SELECT *, extract(epoch FROM now() - greatest(checked_at, failed_at))::float8 AS silent_s FROM crm.mailboxes
     ORDER BY coalesce(greatest(checked_at, failed_at), now()) DESC LIMIT 1

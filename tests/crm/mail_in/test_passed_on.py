@@ -14,7 +14,7 @@ from tests.support.crm.mail_samples import OWN, address, deliver, message
 from threefold.kernel.errors import NotFound
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.mail_in import accepted_lists, filing, set_aside, stored
+from threefold_crm.mail_in import accepted_lists, filing, parser, set_aside, stored
 from threefold_crm.mail_in.filing import Filed, Outcome
 from threefold_crm.mail_out import copies
 from threefold_crm.model.actor import SYSTEM
@@ -283,3 +283,53 @@ async def test_the_original_outlives_an_edit(desk: Crm, edited: str) -> None:
     else:
         await desk.update(edited, await desk.get(edited, id_ if edited == "queries" else note), body="Removed.")
     assert await has_source(desk, raw)
+
+
+@pytest.mark.parametrize("form", ["inline", "own subject", "attached", "reply-to", "spam"])
+@pytest.mark.parametrize("mailbox", ["orders@example.org", "desk@shop.example.org"])
+async def test_a_shared_mailbox_forwards_like_an_employee(desk: Crm, mailbox: str, form: str) -> None:
+    author = address()
+    attached = ("a.eml", "message/rfc822", message("It leaks.", sender=author))
+    differences = {
+        "own subject": {"subject": "For you"},
+        "attached": {"text": "Between us.", "subject": "For you", "files": [attached]},
+        "reply-to": {"Reply_To": author},
+        "spam": {"X_Spam_Flag": "yes", "To": "alias@example.net"},
+    }
+    raw = message(**{"text": forward_of(author), "sender": mailbox, "subject": "Fwd: A"} | differences.get(form, {}))
+    filed = await deliver(desk.database, raw)
+    if form == "spam":
+        filed = await file_anyway(desk, raw)
+    assert (await customer_of(desk, filed), filed.receipt) == (author, False)
+    assert (await desk.get("queries", filed.record_id))["body"] == "It leaks."
+    notes = await desk.pg.sql("SELECT internal, body FROM crm.interactions WHERE query_id = %s", [filed.record_id])
+    assert notes == [(True, f"{mailbox} forwarded this e-mail:\n\nBetween us.")]
+    assert await count(desk, "contacts WHERE email = %s", mailbox) == 0
+
+
+async def test_a_shared_mailboxs_forward_to_an_issue_is_a_note_and_makes_no_contact(desk: Crm) -> None:
+    thread = await Thread(desk).open()
+    filed = await thread.reply(forward_of(thread.sender), sender="billing@example.org")
+    assert (filed.outcome, filed.contact_id) == (Outcome.NOTE, None)
+
+
+@pytest.mark.parametrize("mailbox", ["orders@firm.example", "colleague@example.org"])
+async def test_an_employee_decides_whether_a_doubtful_mailbox_is_the_customer(desk: Crm, mailbox: str) -> None:
+    await desk.create("contacts", full_name="A colleague", email="colleague@example.org")
+    for entered in (author := address(), mailbox):
+        raw = message(forward_of(author), sender=mailbox, subject="Fwd: Toner")
+        assert "may be the company's" in (await deliver(desk.database, raw)).reason
+        filed = await file_anyway(desk, raw, entered)
+        assert await customer_of(desk, filed) == entered
+        assert ("Between us." in (await desk.get("queries", filed.record_id))["body"]) == (entered == mailbox)
+
+
+async def test_the_domain_of_a_public_provider_is_not_the_companys(desk: Crm) -> None:
+    async def forwarded_by(sender: str) -> Filed:
+        mail = parser.parse(message(forward_of("author@gmail.com"), sender=sender, subject="Fwd: Toner"))
+        async with desk.database.write(SYSTEM) as tx:
+            return await filing.file(tx, mail, tx.now, ["acme.support@gmail.com"])
+
+    assert await customer_of(desk, await forwarded_by("it.support@gmail.com")) == "it.support@gmail.com"
+    assert await customer_of(desk, await forwarded_by(ADA)) == "author@gmail.com"
+    assert (await forwarded_by("acme.sales@gmail.com")).outcome is Outcome.SET_ASIDE
