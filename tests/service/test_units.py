@@ -15,7 +15,7 @@ from tests.support.postgres.cluster import folder
 from tests.support.service.command import Done, threefold, write_secret
 from threefold.kernel.errors import BadInput
 from threefold.service import account
-from threefold.service.system_settings import VARIABLES_FILE, read_variables
+from threefold.service.system_settings import VARIABLES_FILE
 from threefold.service.unit_folder import delete_units
 from threefold.service.units import Runtime, Service, targets_dir_of, unit_files, values_of, variables_of
 
@@ -253,7 +253,7 @@ def test_a_file_of_a_crm_alone_gets_only_the_crm_service(systems: Systems) -> No
         (["crm", "--role", "crm"], {}, "requires [crm]"),
         (["crm", "--user", "a\nUser=root"], {}, "invalid user name"),
         (["crm", "--role", "sentinel", "--site", "a\nb"], {}, "control character"),
-        (["crm"], {"variables": "export PASSWORD=hunter2"}, "services do not have: PASSWORD"),
+        (["crm"], {"variables": "# PASSWORD=hunter2"}, "services do not have: PASSWORD"),
         (["crm"], {"more": WARM.replace("standby/", "")}, "change the settings of all systems"),
         (["crm"], {"more": WARM.replace("standby/", "~/")}, "write the absolute path"),
         (["--all"], {"variables": "PASSWORD=x\nTHREEFOLD_SYSTEM__SITE=a"}, "would apply to every system"),
@@ -276,13 +276,6 @@ def test_only_its_own_files_are_replaced_or_deleted(systems: Systems) -> None:
     assert systems.install("crm").code == 3
     delete_units(systems.units, names)
     assert (list(systems.units.iterdir()), target.exists()) == ([foreign], False)
-
-
-def test_variables_are_read_as_systemd_reads_them(tmp_path: Path) -> None:
-    file = write_secret(tmp_path / "env", "# A=1\nB = two words \r\nC='{\nD=4\n}'\nE=\"$x\"\nexport F=6\nG=\n")
-    assert read_variables(file) == {"B": "two words", "C": "{\nD=4\n}", "E": "$x", "G": ""}
-    with pytest.raises(BadInput, match="byte order mark"):  # systemd would drop the first variable
-        read_variables(write_secret(tmp_path / "bom", "\ufeffA=1\n"))
 
 
 def test_a_program_with_a_quote_is_refused(tmp_path: Path) -> None:

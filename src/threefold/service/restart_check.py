@@ -18,7 +18,7 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.hints import as_typed
 from threefold.kernel.user_shell import calling_shell, naming_settings
-from threefold.kernel.variables_file import read_variables
+from threefold.kernel.variables_file import usable_variables
 from threefold.postgres.binaries import Account
 from threefold.service.account import check_reads, find_account
 from threefold.service.roles import Role
@@ -37,7 +37,8 @@ def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
     """Raise Refused if one of these units would fail at its start. Only root can read all that they read."""
     for unit in (each for each in units if each.role in _NEED_STORES):
         config = unit.config
-        if config is None or (variables := _variables(unit, config)) is None:
+        faults: list[ThreefoldError] = []
+        if config is None or (variables := _variables(unit, config, faults)) is None:
             continue
         try:
             with _only_variables(variables):
@@ -45,6 +46,7 @@ def refuse_unusable_settings(units: Iterable[InstalledUnit]) -> None:
         except ThreefoldError as error:
             if not isinstance(error.__context__, PermissionError):  # on NFS, root can have fewer rights than a user
                 message = f"nothing was restarted, because {unit.name} would not start: {error.message}"
+                message = "; ".join([message, *(fault.message for fault in faults)])
                 hint = as_typed(error.hint, naming_settings(calling_shell(config), config))
                 raise Refused(message, hint=hint) from None
 
@@ -53,19 +55,22 @@ def services_lack(config: Path, variable: str) -> bool:
     """Decide whether a service with these settings is known to start without the variable."""
     for unit in (each for each in installed_units(SYSTEM_UNITS) if each.role in _NEED_STORES):
         own = unit.config
-        variables = _variables(unit, own) if own and own.resolve() == config.resolve() else None
+        variables = _variables(unit, own, []) if own and own.resolve() == config.resolve() else None
         if variables is not None and variable not in variables:
             return True
     return False
 
 
-def _variables(unit: InstalledUnit, config: Path) -> dict[str, str] | None:
-    """Return the variables of the unit's next start, or None if it can get secrets in a way of the administrator."""
+def _variables(unit: InstalledUnit, config: Path, faults: list[ThreefoldError]) -> dict[str, str] | None:
+    """Return the variables of the unit's next start, or None if it can get secrets in a way of the administrator.
+
+    The faulty lines of its file of variables are added to ``faults``.
+    """
     file = config.with_suffix(".env")
     try:
         sources = set(_SOURCE.findall(systemctl("cat", unit.name)))  # with its drop-ins
         of_systemd = dict(line.partition("=")[::2] for line in systemctl("show-environment").splitlines())
-        of_file = read_variables(file)
+        of_file = usable_variables(file, faults.append, for_systemd=f"EnvironmentFile=-{file}" in sources)
     except ThreefoldError:
         return None
     own = {line for line in _SOURCE.findall(unit.text) if line.startswith(("Environment=", "Exec"))}

@@ -15,7 +15,7 @@ from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
 from threefold.assembly.settings.system_files import is_crm_only, load_system
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.variables_file import LOADED_FILE, read_variables
+from threefold.kernel.variables_file import LOADED_FILE, read_variables, usable_variables
 from threefold.storage.stores.environment import IDENTITY
 
 VARIABLES_FILE: Final = "THREEFOLD_VARIABLES_FILE"
@@ -78,7 +78,7 @@ def read_system(name: str, file: Path) -> SystemSettings:
 
     Raises BadInput, and Refused if others can read NAME.env.
     """
-    variables = read_variables(file.with_suffix(".env"))
+    variables = read_variables(file.with_suffix(".env"), for_systemd=True)
     with _overrides(variables):
         settings = load_crm(file) if is_crm_only(file) else load_system(name, file)
     return SystemSettings(name, file.absolute(), settings, variables)
@@ -104,9 +104,13 @@ def load_variables() -> None:
     if file := os.environ.pop(VARIABLES_FILE, ""):
         os.environ[LOADED_FILE] = file
         try:
-            os.environ.update(read_variables(Path(file)))
+            os.environ.update(usable_variables(Path(file), _warn))
         except ThreefoldError as error:  # the guard, for one, may not need them
             sys.stderr.write(f"warning: {error.message}; starting without its variables\nhint: {error.hint}\n")
+
+
+def _warn(error: BadInput) -> None:
+    sys.stderr.write(f"warning: {error.message}\nhint: {error.hint}\n")
 
 
 def check_shared_environment(systems: Sequence[SystemSettings]) -> None:

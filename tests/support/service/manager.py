@@ -129,7 +129,7 @@ class UnitRunner:
         variables |= dict(each.split("=", 1) for each in self._values("Environment"))
         for line in self._text.splitlines():
             if line.startswith("EnvironmentFile=-"):
-                variables |= read_variables(Path(line.partition("=-")[2].replace("%%", "%")))
+                variables |= read_variables(Path(line.partition("=-")[2].replace("%%", "%")), for_systemd=True)
         writable = [str(self._folder), *(each.removeprefix("-") for each in self._values("ReadWritePaths"))]
         mounts = [["--bind", path, path] for path in writable if Path(path).exists()]
         mounts += [["--bind", *each.split(":")] for each in self._values("BindReadOnlyPaths")]

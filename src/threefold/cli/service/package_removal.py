@@ -25,7 +25,7 @@ from threefold.cli.shared.find_settings import NAME, system_files
 from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.user_shell import SYSTEM_PATH
-from threefold.kernel.variables_file import read_variables
+from threefold.kernel.variables_file import usable_variables
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.service.account import find_account
 from threefold.service.package_use import other_units, package_processes, package_units
@@ -156,7 +156,7 @@ async def _ask_primary(config: Path) -> Answer:
 def _answer(config: Path) -> str:
     """Return the child's output, as one line."""
     try:
-        os.environ.update(read_variables(config.with_suffix(".env")))
+        os.environ.update(usable_variables(config.with_suffix(".env")))
         return asyncio.run(_ask_primary(config))
     except ThreefoldError as error:
         return Answer.FREE if was_released(config) else " ".join(error.message.split())
