@@ -60,6 +60,8 @@ _MEANINGS: Final = (
 )
 _Meanings = dict[str, dict[str, str]]
 _ZONE: Final = "The time zone of tickets' times that name none, such as Europe/Berlin. Default: that of the office."
+_CURRENCY: Final = "The currency of amounts that have no sign, or one with several meanings such as `$`. Default: EUR."
+_Currency = Annotated[str, Constraint(pattern="^[A-Za-z]{3}$", examples=["USD"])]
 _MAX_FAULTS_IN_ERROR: Final = 50  # a dry run returns up to a thousand
 _DELIMITERS: Final = {"comma": ",", "semicolon": ";", "tab": "\t", "bar": "|"}
 
@@ -101,6 +103,7 @@ class Map(RequestModel):
     dates: Annotated[Literal["detect", "dmy", "mdy"] | None, Constraint(default=None, description=_OPTIONS["dates"])]
     other_kind: Annotated[Literal["refuse", "import"] | None, Constraint(default=None, description=_OTHER_KIND)]
     zone: Annotated[Zone | None, Constraint(default=None, description=_ZONE)]
+    currency: Annotated[_Currency | None, Constraint(default=None, description=_CURRENCY)]
     incomplete: Annotated[Literal["refuse", "import"] | None, Constraint(default=None, description=_INCOMPLETE)]
     meanings: Annotated[_Meanings | None, Constraint(default=None, description=_MEANINGS)]
 
@@ -159,7 +162,7 @@ class ColumnValue(ResponseModel):
 class ValueColumn(ResponseModel):
     at: Annotated[int, Constraint(description="The position in `header`, from 0.")]
     column: Annotated[str, Constraint(description="Its name in `meanings`.")]
-    topic: Literal["consent", "status", "priority"]
+    topic: Literal["consent", "status", "priority", "stage", "outcome"]
     is_asked: bool
     needs_answer: bool
     values: list[ColumnValue]
@@ -265,6 +268,8 @@ def _upload_parameters(kind: RecordType) -> tuple[Param, ...]:
     own = [Param("meanings", f"JSON. {_MEANINGS}", Json[_Meanings])] if kind.name in import_answers.KINDS else []
     if kind.name == import_kinds.TICKETS:
         own += [Param("zone", _ZONE, Zone), Param("incomplete", _INCOMPLETE, params.choice(*import_kinds.OTHER_KIND))]
+    if kind.field("currency"):
+        own.append(Param("currency", _CURRENCY, _Currency))
     return (*_UPLOAD_PARAMETERS, duplicates, *own)
 
 

@@ -60,6 +60,13 @@ _PERSON: Final = column_names.Meaning("full_name")
 _MAY_BE_NAMES: Final = "No field has this name, but the values may be names."
 _BY_VALUES: Final = 50  # the rank of a column without a known name
 _MISFIT: Final = 100  # added to the rank of a column whose values do not fit its name
+_OF_DEALS: Final = {  # the fields about which deal_columns.py asks
+    "stage": "the stage",
+    "outcome": "the result of the deal",
+    "close_on": "the day on which the deal closes",
+    "value": "the amount",
+    "currency": "the currency",
+}
 _SIGNS_OF_KIND: Final[Mapping[str, Mapping[str, float]]] = {
     "deals": {"stage": 4, "close_on": 3, "value": 1, "outcome": 1, "value_cents": 3},
     "products": {"sku": 3, "price": 3, "price_cents": 3, "category": 1},
@@ -141,6 +148,9 @@ def questions(header: Sequence[str], columns: Sequence[Column]) -> dict[str, str
 
 
 def _question(field: str, names: Sequence[str]) -> str:
+    if field in _OF_DEALS:
+        which = "it, or leave it out" if len(names) == 1 else "the right one, or leave them out"
+        return f"the column “{'” or “'.join(names)}” may hold {_OF_DEALS[field]}: choose this field for {which}"
     if len(names) > 1 and field not in PHONES:
         return f"the columns {' and '.join(names)} fit equally well: choose one"
     return f"{' and '.join(names)} may be about another person: choose this field for it, or leave it out"
@@ -159,7 +169,12 @@ def is_unknown(name: str) -> bool:
 def ranked(kind: str, header: Sequence[str], positions: Sequence[int]) -> list[int]:
     """The columns of one field in the order in which they are tried."""
     ranks = {at: found.rank if (found := column_names.meaning(kind, header[at])) else _BY_VALUES for at in positions}
-    return sorted(positions, key=lambda at: ranks[at])
+    return sorted(positions, key=lambda at: (kind == "deals" and is_estimate(header[at]), ranks[at]))
+
+
+def is_estimate(name: str) -> bool:
+    """Whether a column of deals has an expected date or amount, which counts only where the actual one is missing."""
+    return "estimated" in terms(name) or "deadline" in folded(name)
 
 
 def _candidates(
@@ -267,7 +282,7 @@ def _decided(target: str, several: list[_Candidate], header: Sequence[str]) -> d
         several = [
             each for each in several if each.rank != _BY_VALUES or not _is_about_something_else(header[each.at], target)
         ]
-    by_row = target in FIRST_FILLED or (
+    by_row = target in (*FIRST_FILLED, "close_on") or (
         target in ESTIMATED and any(terms(header[each.at]) & {"actual", "close"} for each in several)
     )
     best, *others = sorted(several, key=lambda each: (not any(each.values) and not by_row, each.rank))

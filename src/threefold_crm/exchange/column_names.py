@@ -108,7 +108,10 @@ _NAMES: Final[Mapping[str, Mapping[str, str]]] = {
         "| estimated revenue, estimated value ? revenue",
         "value_cents": "value cents, value in cents",
         "currency": _CURRENCY,
-        "close_on": "actual close date | close on, close date | estimated close date, estimated close, date deadline",
+        "close_on": "=won time, =won date, =won at, =won on, =date won, =closed won date, =gewonnen am"
+        "| actual close date | close on, close date, =closed on, =deal closed on, =abgeschlossen am"
+        "| =lost time, =lost date, =lost at, =lost on, =date lost, =verloren am"
+        "| estimated close date, estimated close, date deadline",
         "owner": _OWNER,
         "deleted": _DELETED,
     },
@@ -138,7 +141,7 @@ _QUALIFIERS: Final = {
     "price": "sales unit list",
     "currency": "name | id",
     "stage": "sales | pipeline | id",
-    "value": "estimated sales",
+    "value": "estimated sales lead",
 }
 # Names that mean something else in one program. In Odoo, the company is the user's own, and the standard price a cost.
 _IN_SOURCE: Final = {

@@ -25,7 +25,7 @@ from threefold_crm.exchange import (
 from threefold_crm.exchange.csv_reading import Sheet
 from threefold_crm.model.errors import Invalid
 
-_SAMPLE_ROWS: Final = 200
+SAMPLE_ROWS: Final = 200
 _SAMPLE_CELL: Final = 300  # characters
 _EXPORT_AGAIN: Final = "export the records as CSV, as an Excel workbook (.xlsx) or as vCard"
 _UNPACK: Final = "unpack it and import the files in it one by one"
@@ -102,7 +102,7 @@ def open_file(file: IO[bytes], encoding: str = "", delimiter: str = "") -> Opene
 
 def sample(file: IO[bytes], sheet: Sheet) -> list[list[str]]:
     """The cells of the first records, shortened."""
-    first = islice(csv_reading.rows(file, sheet), _SAMPLE_ROWS)
+    first = islice(csv_reading.rows(file, sheet), SAMPLE_ROWS)
     return [[cell[:_SAMPLE_CELL] for cell in row.cells] for row in first if not row.passed and not row.error]
 
 

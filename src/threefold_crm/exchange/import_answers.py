@@ -19,7 +19,8 @@ from threefold_crm.exchange.value_counts import Counts
 from threefold_crm.exchange.value_questions import Survey
 from threefold_crm.request_context import Connection, Row, Tx
 
-KINDS: Final = ("contacts", "queries")  # the record types whose values can be asked about
+KINDS: Final = ("contacts", "queries", "deals")  # the record types whose values can be asked about
+_MAX_STAGES: Final = 150  # a file can hold many pipelines, each with its own stages
 _REMEMBER: Final = """
     INSERT INTO crm.import_meanings (import_id, key, meaning)
     SELECT %s, * FROM unnest(%s::bytea[], %s::text[]) ORDER BY 2
@@ -45,12 +46,12 @@ async def counted(connection: Connection, import_id: UUID, sheet: Sheet, survey:
         return survey
     with tempfile.TemporaryFile() as file:
         await import_files.load(connection, import_id, file)
-        return replace(survey, counts=await asyncio.to_thread(_count, file, sheet))
+        return replace(survey, counts=await asyncio.to_thread(_count, file, sheet, survey.kind))
 
 
-def _count(file: IO[bytes], sheet: Sheet) -> list[Counts]:
+def _count(file: IO[bytes], sheet: Sheet, kind: str) -> list[Counts]:
     rows = (row.cells for row in csv_reading.rows(file, sheet) if not row.passed and not row.error)
-    return value_counts.count(sheet.header, rows)
+    return value_counts.count(sheet.header, rows, _MAX_STAGES if kind == "deals" else value_counts.MAX_VALUES)
 
 
 async def with_remembered(connection: Connection, survey: Survey) -> Survey:

@@ -68,7 +68,9 @@ async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Conf
     # The answers about a column end when it gets another field.
     old, new = fields_of(row), fields_of(chosen)
     same = {at: each for at, each in survey.answers.items() if old[int(at)] == new[int(at)]}
-    survey = replace(survey, answers=same if row["kind"] == chosen["kind"] else {})
+    survey = replace(survey, answers=same)
+    if row["kind"] != chosen["kind"]:  # the record type also decides how many values are counted
+        survey = replace(survey, answers={}, counts=[[] for _ in row["header"]])
     survey = replace(survey, answers=value_questions.checked_answers(survey, choices.meanings))
     if not import_kinds.is_refused_kind(chosen):
         if reads_file:
@@ -108,10 +110,11 @@ def _chosen_columns(row: Row, choices: Choices) -> list[Column]:
         return old
     if len(chosen) != len(old):
         raise Invalid("invalid column mapping", {"columns": f"must have {len(old)} entries, one for each column"})
+    newly_chosen = {target for column, target in zip(old, chosen, strict=True) if target and target != column.field}
     columns = []
     for column, target in zip(old, chosen, strict=True):
         if target is None:
-            is_settled = column.question and column.question in chosen and column.question not in import_rules.PHONES
+            is_settled = column.question in newly_chosen and column.question not in import_rules.PHONES
             columns.append(Column("", CHOSEN) if is_settled else column)
         else:
             columns.append(column if target == column.field and not column.question else Column(target, CHOSEN))

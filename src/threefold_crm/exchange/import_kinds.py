@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from threefold_crm.clocks.sla import Office
-from threefold_crm.exchange import column_mapping, file_kinds, import_rules, ticket_columns, value_questions
+from threefold_crm.exchange import (
+    column_mapping,
+    deal_columns,
+    file_kinds,
+    import_rules,
+    import_words,
+    ticket_columns,
+    value_questions,
+)
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.import_rules import RowError
 from threefold_crm.model.errors import Invalid
@@ -17,7 +26,8 @@ TICKETS: Final = "queries"
 OTHER_KIND: Final = ("refuse", "import")
 # These options are present only if they are given. The page sets ``confirm``, which the API does not offer.
 _OPTIONAL: Final = {"other_kind": OTHER_KIND, "incomplete": OTHER_KIND, "confirm": ("all",)}
-OPTIONS: Final = (*import_rules.OPTIONS, *_OPTIONAL, "zone")
+_TYPED: Final = ("zone", "currency")
+OPTIONS: Final = (*import_rules.OPTIONS, *_OPTIONAL, *_TYPED)
 _MEANINGS_HINT: Final = "say what its values mean with the parameter `meanings`"
 
 
@@ -38,7 +48,8 @@ def targets(kind: RecordType) -> dict[str, Field]:
 def propose(kind: RecordType, header: Sequence[str], sample: Sequence[Sequence[str]]) -> list[Column]:
     if kind.name == TICKETS:
         return ticket_columns.propose(header, sample)
-    return column_mapping.propose(kind, header, sample)
+    columns = column_mapping.propose(kind, header, sample)
+    return deal_columns.completed(header, sample, columns) if kind.name == "deals" else columns
 
 
 def check_mapping(kind: RecordType, header: Sequence[str], fields: Sequence[str], duplicates: str) -> None:
@@ -49,11 +60,20 @@ def check_mapping(kind: RecordType, header: Sequence[str], fields: Sequence[str]
 
 def options_with_defaults(given: Mapping[str, str]) -> dict[str, str]:
     """Check the options of an import, and add the defaults. Raises Invalid."""
-    own = {name: given[name] for name in (*_OPTIONAL, "zone") if name in given}
+    own = {name: given[name] for name in (*_OPTIONAL, *_TYPED) if name in given}
     Office(own.get("zone", "UTC"))  # checks the name
+    if "currency" in own:
+        own["currency"] = _currency_code(own["currency"])
     if wrong := [name for name, values in _OPTIONAL.items() if own.get(name, values[0]) not in values]:
         raise Invalid("invalid options", dict.fromkeys(wrong, "is not a valid option"))
     return import_rules.options_with_defaults({name: given[name] for name in given.keys() - own.keys()}) | own
+
+
+def _currency_code(text: str) -> str:
+    code = text.strip().upper()
+    if not re.fullmatch("[A-Z]{3}", code) or import_words.currencies_in(f" {code}") != (code,):
+        raise Invalid("invalid options", {"currency": "must be the code of a currency, such as EUR or USD"})
+    return code
 
 
 def other_kind(row: Mapping[str, Any]) -> str:
@@ -109,6 +129,8 @@ def open_faults(row: Mapping[str, Any]) -> list[RowError]:
 def _question(column: Mapping[str, Any]) -> str:
     if column["topic"] == import_rules.CONSENT:
         return "may be about consent, and its values can mean several things"
+    if column["topic"] == "outcome":
+        return "has a value that is not known as won, lost or open"
     return f"has a {column['topic']} that is not known"
 
 

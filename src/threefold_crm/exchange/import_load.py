@@ -101,6 +101,8 @@ class ImportLoader:
         values = {field.name: f"coalesce({_staged(field)}, {_default(field)})" for field in self._fields}
         if self._kind == "deals":
             values["account_id"] = "coalesce(s._account, s._substitute)"
+        if "currency" in values and (code := self._plan.reading.options.get("currency")):  # three checked letters
+            values["currency"] = f"coalesce(s.currency, '{code}')"
         for name, source in opt_outs.SOURCE_FIELDS.items() if self._kind == "contacts" else ():
             # The duplicate of a contact who has opted out has that opt-out too.
             values[name] += f" OR s._id IS NOT NULL AND (SELECT {name} FROM crm.contacts WHERE id = s._id)"

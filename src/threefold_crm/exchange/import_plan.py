@@ -55,6 +55,15 @@ _OPT_OUT_NOTES: Final = {
     "no_advertising": "“No advertising” (which does not stop notices of incidents)",
     "no_calls": "“No calls” (not “Do not contact”: it does not stop e-mail)",
 }
+UNKNOWN_CURRENCY: Final = RowError(0, "currency", "the file does not name the currency of all its amounts")
+_LACKS_CURRENCY: Final = "verdict = 'create' AND value_cents > 0 AND currency IS NULL"
+_DEAL_NOTES: Final = {
+    "the amount has no currency and is read as EUR; the option `currency` names another one": _LACKS_CURRENCY,
+    "the amount is missing; the deal is worth 0.00": "verdict = 'create' AND value_cents IS NULL",
+    "the deal is won, but its close date is missing or in the future; the damage estimate leaves it out": (
+        "verdict = 'create' AND stage = 'won' AND coalesce(close_on > current_date, true)"
+    ),
+}
 _KEY_WORDS: Final = {
     "contacts": "email address",
     "accounts": "name",
@@ -303,6 +312,7 @@ class ImportPlan:
             conditions[f"the deal has no company and belongs to the account “{import_values.NO_COMPANY}”"] = (
                 "verdict = 'create' AND _account IS NULL AND _substitute IN (SELECT id FROM named WHERE row = 0)"
             )
+            conditions |= _DEAL_NOTES
         counted = dict(self._reader.notes)
         for text, condition in conditions.items():
             counted[text] = (await self.run(f"SELECT count(*) n FROM planned WHERE {condition}"))[0]["n"]
@@ -310,8 +320,15 @@ class ImportPlan:
         return notes + self.column_note(self._reader.lost_columns())
 
     async def unaccepted_losses(self) -> list[RowError]:
-        """Return what the records would lose, if the user must accept that first."""
-        return []
+        """Return what the records would lose, if the user must accept that first.
+
+        The page asks for the currency of deals. The API keeps its default, and has a note.
+        """
+        options = self.reading.options
+        if self.kind != "deals" or options.get("confirm") != "all" or "currency" in options:
+            return []
+        lacking = await self.run(f"SELECT row FROM planned WHERE {_LACKS_CURRENCY} LIMIT 1")
+        return [UNKNOWN_CURRENCY] if lacking or self._reader.has_guessed_currency else []
 
     @staticmethod
     def column_note(names: list[str], text: str = "These columns have values, but are not imported") -> list[str]:

@@ -13,8 +13,9 @@ from functools import lru_cache, partial
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.exchange import column_mapping, import_cells, import_rules, import_words, table_layout
+from threefold_crm.exchange import column_mapping, deal_words, import_cells, import_rules, import_words, table_layout
 from threefold_crm.exchange.column_words import folded, terms
+from threefold_crm.exchange.deal_stages import StageReader
 from threefold_crm.exchange.import_consent import ConsentReader, has_opt_out
 from threefold_crm.exchange.import_phones import ERROR, FORMAT_AS_TEXT, SHORTENED, PhoneReader
 from threefold_crm.exchange.import_rules import OPT_OUTS, PHONES, RowError
@@ -29,7 +30,6 @@ _LINKED: Final = frozenset({"account", "contact", "owner", "name", "full_name", 
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _FOREIGN_ID: Final = re.compile(r"[\w.]{9,60}")  # shorter ids are counters, which differ between programs
 _PLAIN_EMAIL: Final = re.compile(r"[a-z0-9_.+-]{1,64}@(?:[a-z0-9-]{1,30}\.){1,3}[a-z]{2,20}")
-_TIME_OF_DAY: Final = re.compile(r"(?i),?[ T]\d{1,2}:\d{2}.*")
 _FLOAT_NOISE: Final = re.compile(r"\d{1,9}\.\d\d(?:0{7,}|9{7,})\d{1,3}")  # 19.989999999999998
 _LEGAL_FORMS: Final = frozenset({"GmbH", "AG", "KG", "e.V", "Ltd", "LLC", "Inc", "Corp", "SA", "S.A", "SARL", "B.V"})
 COMPANY: Final = "the record is a company, not a person; import it as an account"
@@ -91,12 +91,15 @@ class RowReader:
 
     def __init__(self, reading: Reading, shown: Mapping[str, str]) -> None:
         self.notes: Counter[str] = Counter()
+        self.has_guessed_currency = False
         self._reading = reading
         self._fields = import_rules.targets(reading.kind)
         self._shown = shown
         self._labels: dict[str, str] = {}
         self._steps: list[tuple[str, int, Callable[[str], Any]]] = []
-        for target in dict.fromkeys(each for each in reading.columns if each not in ("", *OPT_OUTS)):
+        for target in dict.fromkeys(
+            each for each in reading.columns if each not in ("", *OPT_OUTS, *deal_words.TOPICS)
+        ):
             positions = [at for at, each in enumerate(reading.columns) if each == target]
             ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
             self._labels[target] = import_rules.column_label(reading.header, ranked[0])
@@ -104,6 +107,7 @@ class RowReader:
         of_contacts = reading.columns if reading.kind.name == "contacts" else ()
         self.consent = ConsentReader(reading.header, of_contacts, reading.meanings, self.notes)
         self._phones = self._phone_reader()
+        self._stages = StageReader(reading.header, reading.columns, reading.meanings, self.notes)
         self._marks = [step for step in self._steps if step[0] in ("deleted", "is_company")]
         self._marks += [
             ("deleted", at, import_words.is_deleted)
@@ -178,7 +182,8 @@ class RowReader:
         faults = self._phones.read(number, cells, values) if self._phones else []
         for target, at, parse in self._steps:
             cell = cells[at]
-            if not cell or target in values or not (text := import_cells.clean(cell)):
+            is_read = target in values and not _is_zero(values[target])
+            if not cell or is_read or not (text := import_cells.clean(cell)):
                 continue
             try:
                 if text[0] in "#E" and import_cells.is_error(cell):
@@ -195,6 +200,8 @@ class RowReader:
             if value is not None and value != "":
                 values[target] = value
         faults += self.consent.read(number, cells, values)
+        if self._reading.kind.name == "deals":
+            faults += self._stages.read(number, cells, values)
         self._note_losses(cells)
         if self._owners:
             values["no_owner"] = not any(cells[at].strip() for at in self._owners)
@@ -225,7 +232,6 @@ class RowReader:
             "account": self._account,
             "contact": _contact_reference,
             "owner": self._owner,
-            "stage": self._stage,
             "sku": self._sku,
             "price": partial(self._amount, "price"),
             "value": partial(self._amount, "value"),
@@ -255,6 +261,8 @@ class RowReader:
     def _currency(self, text: str) -> Any:
         if text == "-99" or _UUID.fullmatch(text):  # SuiteCRM exports the id of the currency
             return None
+        if len(text) == 1 and (signed := import_words.currencies_in(f" {text}")):
+            return self._one_currency(signed)
         return validation.parse_text(self._fields["currency"], import_words.currency(text))
 
     def _domain(self, text: str) -> Any:
@@ -271,13 +279,6 @@ class RowReader:
     def _owner(self, text: str) -> UUID | None:
         found = self._reading.staff.get(text.casefold())
         self.notes["the owner is no employee of this CRM and is left out"] += found is None
-        return found
-
-    def _stage(self, text: str) -> str | None:
-        found = import_words.stage(text)
-        if found is None and not self._is_foreign:
-            raise InvalidValue(f"must be one of {', '.join(self._fields['stage'].choices)}")
-        self.notes["the stage is unknown; a new deal starts as a lead"] += found is None
         return found
 
     def _decimal(self, target: str) -> str:
@@ -305,7 +306,7 @@ class RowReader:
 
     def _date(self, text: str) -> Any:
         chosen = self._reading.options.get("dates", "detect")
-        day = _TIME_OF_DAY.sub("", text)
+        day = import_words.without_time(text)
         order = chosen if chosen != "detect" else "" if "." in day else self._shown.get("close_on", "")
         try:
             return written_dates.read_date(day, order=order)
@@ -366,31 +367,46 @@ class RowReader:
         return self._money(values, "price")
 
     def _deal(self, values: Values) -> tuple[str, str] | None:
-        if values.get("outcome") in ("won", "lost") or (
-            values.get("outcome", "open") != "open" and "stage" not in values
-        ):
-            values["stage"] = values["outcome"]
         if self._reading.source == "Odoo" and (customer := values.get("account")):
             values["account"] = self._company_before_person(customer, values.get("contact")) or customer
         return self._money(values, "value")
 
     def _money(self, values: Values, target: str) -> tuple[str, str] | None:
-        """The currency comes from its own column, from the sign in the cell, or from the name of the column."""
-        if target not in values:
+        """The currency comes from its own column, the sign in the cell, the name of the column, or the user."""
+        amount = values.get(target)
+        if target in values:
+            values[f"{target}_cents"] = amount and amount.cents
+        if values.get(f"{target}_cents") is None:
             return None
-        amount = values[target]
-        values[f"{target}_cents"] = amount and amount.cents
-        if amount is None:
-            return None
-        currency = values.get("currency") or amount.currency or import_words.currency_in(self._labels[target])
-        values["currency"] = currency or None
-        return None if amount.fits(currency) else (target, "has the sign of another currency than the currency column")
+        if not values.get("currency"):
+            signed = amount.currencies if amount else ()
+            named = import_words.currencies_in(self.label(f"{target}_cents"))
+            agreed = [each for each in signed if each in named]
+            values["currency"] = self._one_currency(agreed or signed or named)
+        if amount and not amount.fits(values["currency"] or ""):
+            return target, "has the sign of another currency than the currency column"
+        return None
+
+    def _one_currency(self, possible: Sequence[str]) -> str | None:
+        """Choose among the currencies that a sign can mean. Without a sign, the user's choice counts."""
+        chosen = self._reading.options.get("currency")
+        if not possible or chosen in possible:
+            return chosen
+        if len(possible) > 1:
+            self.has_guessed_currency = True
+            self.notes[f"the sign can mean several currencies and is read as {possible[0]}"] += 1
+        return possible[0]
 
 
 def required(reading: Reading) -> list[str]:
     """The fields that a row needs to create a record."""
     names = [each.name for each in reading.kind.fields if each.required and each.type is not FieldType.ID]
     return [name for name in names if name != "price_cents" or reading.source in ("", "Threefold")]
+
+
+def _is_zero(value: object) -> bool:
+    """Whether a value is an amount of zero, which the field's next column may replace."""
+    return isinstance(value, written_numbers.Amount) and not value.cents
 
 
 def _exact_phone(text: str) -> Any:

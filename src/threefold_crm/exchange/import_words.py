@@ -1,4 +1,4 @@
-"""Reads the words that other programs use for deleted records, deal stages, languages and currencies.
+"""Reads the words that other programs use for deleted records, languages and currencies.
 
 Pure.
 """
@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import cache, lru_cache
 from typing import Final
 
+from threefold_crm.exchange import deal_words
 from threefold_crm.exchange.column_words import folded, terms
 from threefold_crm.exchange.consent_words import yes_no
 from threefold_crm.model import written_numbers
@@ -17,29 +18,8 @@ from threefold_crm.model.errors import InvalidValue
 
 _DATE: Final = re.compile(r"\d{1,4}[./-]\d{1,2}[./-]\d{2,4}.*")
 _LOCALES: Final = ("pt", "nl", "it", "es", "fr", "de", "en")
-_OPEN: Final = re.compile("open|offen|ouverte?|abiert[oa]|apert[oa]|abert[oa]|pending|inprogress|onhold")
 _IS_COMPANY: Final = {"company": True, "person": False}
-_STATE_CODES: Final = {"0": "open", "1": "won", "2": "lost"}  # of Dynamics
-_STAGES: Final = (  # the first match counts
-    (
-        "lost",
-        "lost|verloren|perd[uie]|pers[oa]$|disqualified|unqualified|deleted|cancell?ed|abgesagt|notwon|^wont|nichtgew",
-    ),
-    ("won", "won$|^won|closedwon|gewonnen|gagne|ganad|ganh|vint[oa]|^conclue?$|lograd|chiusaacquisita"),
-    (
-        "negotiation",
-        "negotiat|contract|decisionmakerbought|verhandl|vertrag|nego[cz]ia|onderhand|trattativa|^\\d?close$",
-    ),
-    (
-        "proposal",
-        (
-            "propos|quote|presentation|demo|offer|angebot|decisionmakers|perception|prasentation|propuesta|voorstel"
-            "|vorschlag|decideurs|chiffrage|umsatzprognose"
-        ),
-    ),
-    ("qualified", "qualif|needs|discovery|contactmade|bedarf|calific|kwalific|develop|entwick|anal[iy]s"),
-    ("lead", "lead|prospect|appointment|^new|^neu|^nouveau|^n[uo]+e?vo|^nieuw|termin|interess"),
-)
+_TIME_OF_DAY: Final = re.compile(r"(?i),?[ T]\d{1,2}:\d{2}.*")
 
 
 def _is_no(text: str) -> bool:
@@ -54,10 +34,8 @@ def mark_reader(target: str, name: str) -> Callable[[str], bool | str | None] | 
         return lambda text: is_deleted(text) or bool(_DATE.fullmatch(text)) or yes_no(text)
     if target == "is_company":
         return _is_company if "type" in terms(name) else lambda text: _is_company(text) or yes_no(text)
-    if target == "outcome" and "reason" in terms(name) and "lost" in terms(name):  # Odoo keeps a lost deal's stage
-        return lambda text: "open" if _is_no(text) else "lost"
     if target == "outcome":
-        return lambda text: _outcome(_STATE_CODES.get(text, text) if "statecode" in folded(name) else text)
+        return lambda text: deal_words.known(target, name, text) or None
     return None
 
 
@@ -69,15 +47,8 @@ def _is_company(text: str) -> bool | None:
     return _IS_COMPANY.get("company" if folded(text) == "business" else " ".join(terms(text)))
 
 
-def _outcome(text: str) -> str | None:
-    return stage(text) or ("open" if _OPEN.fullmatch(folded(text)) else None)
-
-
-@lru_cache(maxsize=256)
-def stage(text: str) -> str | None:
-    """The stage that the name of a pipeline step means; None if it is unknown."""
-    word = folded(text)
-    return next((name for name, words in _STAGES if re.search(words, word)), None)
+def without_time(text: str) -> str:
+    return _TIME_OF_DAY.sub("", text)
 
 
 @lru_cache(maxsize=256)
@@ -99,17 +70,19 @@ def currency(text: str) -> str:
     """The code for a currency's sign or name, or for "USD - U.S. Dollar". Any other text stays as it is."""
     if re.fullmatch(r"[A-Za-z]{3}|[A-Z]{3} .*", text):
         return text[:3]
-    return currency_in(f" {text}") or _currencies().get(folded(text).removesuffix("s"), text)
+    if signed := currencies_in(f" {text}"):
+        return signed[0]
+    return _currencies().get(folded(text).removesuffix("s"), text)
 
 
 @lru_cache(maxsize=16)
-def currency_in(name: str) -> str:
-    """The currency at the end of a column name, as in "Price (EUR)"; empty if there is none."""
+def currencies_in(name: str) -> tuple[str, ...]:
+    """The currencies that the end of a column name can mean, as in "Price (EUR)"; the most common one first."""
     found = re.search(r"[ _(\[]([A-Z]{3}|[€$£¥])[)\]]?$", name)
     try:
-        return written_numbers.read_amount(f"1 {found[1]}").currency if found else ""
+        return written_numbers.read_amount(f"1 {found[1]}").currencies if found else ()
     except InvalidValue:
-        return ""
+        return ()
 
 
 @cache

@@ -47,9 +47,9 @@ def meanings_in(cell: str, meanings: Mapping[str, str]) -> list[str]:
     return [meanings[each] for each in keys or [OTHER] if each in meanings]
 
 
-def count(header: Sequence[str], rows: Iterable[Sequence[str]]) -> list[Counts]:
+def count(header: Sequence[str], rows: Iterable[Sequence[str]], max_values: int = MAX_VALUES) -> list[Counts]:
     """Count the values of each column. Each row has one cell for each column."""
-    columns = [_ColumnCounter(name) for name in header]
+    columns = [_ColumnCounter(name, max_values) for name in header]
     remaining = iter(rows)
     while batch := list(islice(remaining, max(_BATCH_CELLS // len(header), 1))):
         for column, cells in zip(columns, zip(*batch, strict=True), strict=True):
@@ -58,7 +58,8 @@ def count(header: Sequence[str], rows: Iterable[Sequence[str]]) -> list[Counts]:
 
 
 class _ColumnCounter:
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, max_values: int) -> None:
+        self._max_values = max_values
         self._counts: Counter[str] = Counter()  # by key
         self._spellings: dict[str, str] = {}
         self._has_many = False
@@ -78,7 +79,7 @@ class _ColumnCounter:
         for each in self._kept_parts(value) if self._has_many else [value]:
             self._counts[key_of(each)] += many
             self._spellings.setdefault(key_of(each), each)
-        if not self._has_many and len(self._counts) > MAX_VALUES:
+        if not self._has_many and len(self._counts) > self._max_values:
             before = self.counts()
             self._counts, self._spellings, self._has_many = Counter(), {}, True
             for each, its_count in before:

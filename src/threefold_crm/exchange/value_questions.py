@@ -1,9 +1,9 @@
 """Decides what each value of a column means, and about which columns an import must ask the user.
 
-This concerns the consent of contacts, and the status and priority of tickets. A meaning comes from the user's answer,
-from the remembered answer of an earlier import, or from a suggestion (consent_values.py, ticket_words.py). The page
-has the user confirm every column that may be about consent. The API accepts clear suggestions, and asks about the rest.
-Pure.
+This concerns the consent of contacts, the status and priority of tickets, and the stage and outcome of deals. A meaning
+comes from the user's answer, from the remembered answer of an earlier import, or from a suggestion (consent_values.py,
+ticket_words.py, deal_words.py). The page has the user confirm every column that may be about consent. The API accepts
+clear suggestions, and asks about the rest. Pure.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final, Literal
 
-from threefold_crm.exchange import consent_values, consent_words, import_rules, ticket_words
+from threefold_crm.exchange import consent_values, consent_words, deal_words, import_rules, ticket_words
 from threefold_crm.exchange.column_mapping import CHOSEN, Column
 from threefold_crm.exchange.column_words import folded
 from threefold_crm.exchange.consent_values import Doubt, Suggestion
@@ -24,7 +24,8 @@ from threefold_crm.exchange.value_counts import DATE, EMPTY, NOTHING, OTHER, Cou
 from threefold_crm.model import opt_outs
 from threefold_crm.model.errors import Invalid
 
-MEANINGS: Final = {CONSENT: consent_values.MEANINGS, **ticket_words.MEANINGS}  # the labels, by topic
+MEANINGS: Final = {CONSENT: consent_values.MEANINGS, **ticket_words.MEANINGS, **deal_words.MEANINGS}  # labels by topic
+_TOPICS: Final = ticket_words.TOPICS | deal_words.TOPICS
 _FEW: Final = 12  # values of a column that the page offers although nothing points to consent
 _MAX_OFFERED: Final = 60  # such columns
 _MAY_BE_CONSENT: Final = "The column may be about consent."
@@ -116,7 +117,7 @@ def value_columns(survey: Survey) -> list[ValueColumn]:
     found: list[ValueColumn] = []
     offered = 0
     for at, topic in _topics(survey):
-        column = _consent_column(survey, at) if topic == CONSENT else _ticket_column(survey, at, topic)
+        column = _value_column(survey, at, topic)
         values = {each.value for each in column.values} - {EMPTY}
         if column.is_asked or (survey.columns[at].field and (values or survey.answers.get(str(at)))):
             found.append(column)
@@ -132,6 +133,16 @@ def _topics(survey: Survey) -> Iterator[tuple[int, str]]:
             yield at, CONSENT
         elif survey.kind == "queries" and column.field in ticket_words.TOPICS:
             yield at, ticket_words.TOPICS[column.field]
+        elif column.field in deal_words.TOPICS:
+            is_free_text = column.field == "outcome" and deal_words.is_lost_reason(survey.header[at])
+            if not is_free_text:
+                yield at, deal_words.TOPICS[column.field]
+
+
+def _value_column(survey: Survey, at: int, topic: str) -> ValueColumn:
+    if topic == CONSENT:
+        return _consent_column(survey, at)
+    return _deal_column(survey, at, topic) if survey.kind == "deals" else _ticket_column(survey, at, topic)
 
 
 def _consent_column(survey: Survey, at: int) -> ValueColumn:
@@ -160,13 +171,26 @@ def _ticket_column(survey: Survey, at: int, topic: str) -> ValueColumn:
     return ValueColumn(at, label, topic, bool(values), not all(each.meaning for each in values), values)
 
 
+def _deal_column(survey: Survey, at: int, topic: str) -> ValueColumn:
+    values = []
+    for value, many in survey.counts[at]:
+        if value != EMPTY:
+            known = deal_words.known(survey.columns[at].field, survey.header[at], value)
+            suggestion = Suggestion(known or deal_words.likely(value), is_clear=bool(known))
+            values.append(_resolved(survey, at, (value, many), suggestion))
+    needs_answer = any(each.basis in ("suggestion", "") for each in values)
+    return ValueColumn(at, import_rules.column_label(survey.header, at), topic, bool(values), needs_answer, values)
+
+
 def _resolved(survey: Survey, at: int, counted: tuple[str, int], suggestion: Suggestion) -> Value:
     """Choose the meaning of a value.
 
     An earlier answer never cancels a clear suggestion, and in the API it does not change one.
     """
     value, answers = Value(*counted, "", ""), survey.answers.get(str(at), {})
-    if answer := answers.get(key_of(value.value)) or (value.value != EMPTY and answers.get(OTHER)):
+    is_known_stage = survey.kind == "deals" and suggestion.is_clear  # {"*": "lead"} leaves "Closed Won" won
+    is_other = value.value != EMPTY and not is_known_stage
+    if answer := answers.get(key_of(value.value)) or (is_other and answers.get(OTHER)):
         return replace(value, meaning=answer, basis="answer")
     remembered = _remembered(survey, at, value.value)
     is_clearly_something = suggestion.is_clear and suggestion.meaning != NOTHING
@@ -191,7 +215,7 @@ def memory_key(survey: Survey, at: int, value: str) -> bytes:
     is_code = len(value) < 3 or value.isdigit() or value == DATE or consent_words.is_answer(value)
     by_name, by_place = survey.name_digests[at]
     column = by_place if is_code and consent_words.phrase_of(survey.header[at]) is None else by_name
-    return _digest(ticket_words.TOPICS.get(survey.columns[at].field, CONSENT), column.hex(), key_of(value))
+    return _digest(_TOPICS.get(survey.columns[at].field, CONSENT), column.hex(), key_of(value))
 
 
 def _digest(*parts: str) -> bytes:
@@ -226,7 +250,7 @@ def checked_answers(survey: Survey, given: Mapping[str, Mapping[str, str]]) -> d
     wrong = {}
     for label, meanings in given.items():
         if label not in topics:
-            wrong[label[:60]] = "is not a column of the file that can hold a consent, a status or a priority"
+            wrong[label[:60]] = "is not a column of the file that can hold a consent, a status, a priority or a stage"
             continue
         at, topic = topics[label]
         if set(meanings.values()) <= MEANINGS[topic].keys():

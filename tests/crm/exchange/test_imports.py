@@ -393,6 +393,8 @@ async def test_import_rules_match_the_rules_for_single_records(env: Crm, name: s
     for field in kind.fields:
         if field.name not in import_rules.targets(kind) or field.type in (FieldType.CENTS, FieldType.ID):
             continue
+        if field.name == "stage":  # an unknown one is a question, not a bad row (test_import_deals.py)
+            continue
         columns = [*{**needed, field.name: ""}, "filled"]
         table = [[{**needed, field.name: cell, "filled": "text"}[column] for column in columns] for cell in CELLS]
         out = io.StringIO(newline="")

@@ -33,7 +33,7 @@ async def choose(person: Person, file: Path) -> None:
 
 async def test_a_known_export_takes_three_clicks_and_is_undone(crm: CrmServer, emil: Person, tmp_path: Path) -> None:
     page, file = emil.page, tmp_path / "hubspot.xlsx"
-    header = ["Record ID", "Deal Name", "Deal Stage", "Amount", "Associated Company"]
+    header = ["Record ID", "Deal Name", "Deal Stage", "Amount (EUR)", "Associated Company"]
     file.write_bytes(workbook([header, [1, "Pumps", "Closed Won", 12.5, "Nordwind"], [2, "Pipes", "Lead", "?", "Süd"]]))
     deals = "SELECT name, value_cents FROM crm.deals WHERE deleted_at IS NULL"
     emil.clicks = 0
@@ -57,6 +57,30 @@ async def test_a_known_export_takes_three_clicks_and_is_undone(crm: CrmServer, e
     await emil.press("Undo import")
     await emil.sees_heading("Import undone")
     assert await crm.cluster.sql(deals) == []
+
+
+async def test_the_page_asks_for_stage_date_and_currency_of_deals(crm: CrmServer, emil: Person, tmp_path: Path) -> None:
+    page, file = emil.page, tmp_path / "deals.csv"
+    file.write_text("Deal Name,Stage,Amount,Expected close date,Signed\nKilns,<b>Inked</b>,70,2021-09-01,2021-05-06\n")
+    await choose(emil, file)
+    await emil.sees_heading("Please choose the columns")
+    await emil.check_layout("employee-import-deals")
+    await page.get_by_label("“<b>Inked</b>” in “Stage” means").select_option("won")
+    await emil.press("Confirm and check")
+    await expect(page.get_by_text("Needs an answer")).to_have_count(0)
+    await expect(page.get_by_text("Is this the close date?")).to_be_visible()  # it stays until it is answered
+    await page.get_by_label("Column “Signed” is").select_option("close_on")
+    await emil.press("Check file")
+    await emil.sees_heading("Please name the currency")
+    await emil.check_layout("employee-import-currency")
+    await page.get_by_label("Currency of the file").fill("usd")
+    await emil.press("Confirm and check")
+    await emil.press("Import 1 row")
+    await emil.sees_heading("Import complete")
+    saved = await crm.cluster.sql(
+        "DELETE FROM crm.deals WHERE name = 'Kilns' RETURNING stage, currency, close_on::text"
+    )
+    assert saved == [("won", "USD", "2021-05-06")]
 
 
 async def test_the_page_asks_and_maps_columns_by_position(crm: CrmServer, emil: Person, tmp_path: Path) -> None:

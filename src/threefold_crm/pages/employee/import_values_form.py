@@ -24,7 +24,7 @@ _NAMED_VALUES: Final = {
 }
 _VERDICTS: Final = {"create": "New", "update": "Updated", "skip": "Exists; gets only the opt-out"}
 # These fields are shown also if they are empty, so that a missing value is seen.
-_ALWAYS_SHOWN: Final = ("email", "phone", "account_id", "contact_id")
+_ALWAYS_SHOWN: Final = ("email", "phone", "account_id", "contact_id", "close_on")
 
 
 async def context(connection: Connection, row: Row, sent: Mapping[str, str]) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from typing import Any, Final
 from uuid import UUID
 
@@ -21,6 +22,7 @@ from threefold_crm.exchange import (
     text_encoding,
 )
 from threefold_crm.exchange.import_choices import Choices
+from threefold_crm.exchange.import_plan import UNKNOWN_CURRENCY
 from threefold_crm.exchange.ticket_plan import INCOMPLETE
 from threefold_crm.model import opt_outs, permissions
 from threefold_crm.model.errors import Conflict, Invalid
@@ -158,6 +160,7 @@ async def _import_page(
         "targets": targets,
         "api_only": import_rules.API_ONLY,
         "losses": [fault["what"] for fault in row["faults"] if (fault["row"], fault["column"]) == (0, INCOMPLETE)],
+        "asks_currency": asdict(UNKNOWN_CURRENCY) in row["faults"],
         "points": [
             f"{what.capitalize()}." if name == "kind" else f"{targets[name].removesuffix(' in cents')}: {what}."
             for name, what in points.items()
