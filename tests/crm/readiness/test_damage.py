@@ -27,6 +27,8 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
+from threefold_crm.exchange import imports
+from threefold_crm.exchange.import_choices import Choices
 from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.errors import Conflict, Forbidden
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -286,6 +288,41 @@ async def test_an_empty_crm_has_no_estimate_and_missing_orders_are_named(empty: 
     page = await empty.text(f"{PLAN}?outage=2")
     assert "about € 500" in page
     assert "Without lost orders: no deal with a value was won in 365 days." in page
+
+
+async def import_deals(desk: Desk, rows: str) -> None:
+    async with desk.database.write(ADMINISTRATOR) as tx:
+        file = f"Deal name,Stage,Amount,Close date\n{rows}".encode()
+        uploaded = await imports.upload(tx, RECORD_TYPES["deals"], "deals.csv", file)
+        assert (await imports.run(tx, uploaded["id"], Choices(duplicates="update")))["status"] == "done"
+
+
+async def test_only_a_deal_that_is_won_here_counts_without_a_past_close_date(empty: Desk) -> None:
+    await import_deals(
+        empty, "Old,Won,1,\nAhead,Won,2,2099-01-01\nUpdated,Lead,4,\nBoard,Lead,8,\nEarly,Lead,16,2099-01-01"
+    )
+    await import_deals(empty, "Updated,Won,4,")
+    assert "no deal with a value and a date was won" in await empty.text(PLAN)
+    empty.sql("UPDATE crm.deals SET stage = 'lost' WHERE name = 'Old'")  # moved by mistake
+    empty.sql("UPDATE crm.deals SET stage = 'won', name = name || ' deal'")
+    page = await empty.text(PLAN)
+    assert "€ 24.00 (2 deals won in" in page
+    assert "3 won deals are left out for lack of a date." in page
+
+
+async def test_each_form_of_a_fixed_estimate_counts_the_deals_without_a_date(desk: Desk) -> None:
+    await import_deals(desk, "Old,Won,1,\nGone,Lost,1,")
+    await desk.resolve()
+    desk.sql("UPDATE crm.deals SET close_on = '2021-01-01'")
+    note = "1 won deal is left out for lack of a date."
+    async with desk.database.read() as connection:
+        assert (await summary.figures(connection, desk.ids["incident"]))["undated_deals"] == 1
+        assert note in repr(await summary.section(connection, desk.ids["incident"]))
+    assert note in await desk.text(desk.tab)
+    assert note in await desk.text(f"{desk.tab}/export.csv?by=item")
+    earlier = asdict(await desk.damage())
+    del earlier["undated_deals"]
+    assert model.Estimate.from_record(earlier).undated_note == ""
 
 
 async def test_seats_count_when_they_were_unlocked_for_the_incident(desk: Desk) -> None:

@@ -76,6 +76,8 @@ def items_csv(damage: Damage, estimate: Estimate) -> bytes:
     for line in estimate.lines:
         part = "loss" if line.item in LOSSES else "not a loss"
         rows.append((part, line.label, line.formula, line.currency, line.cents))
+    if estimate.undated_deals:
+        rows.append(("left out", "Won deals", estimate.undated_note, None, None))
     actual = [cost for cost in damage.situation.costs if cost["actual"]]
     rows += [("actual", LOSSES[cost["item"]], cost["label"], cost["currency"], cost["cents"]) for cost in actual]
     rows += [

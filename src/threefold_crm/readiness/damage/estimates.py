@@ -111,6 +111,7 @@ async def _compute(connection: Connection, found: Situation) -> Estimate | None:
         selling_seconds=sla.between(times.start, times.end, office),
         history_seconds=sla.between(history_end - history, history_end, office),
         won=read["won"],
+        undated_deals=sum(pool.count for pool in read["undated"].values()),
         priced=read["priced"],
         unpriced=read["unpriced"].get("", Pool(0, 0)),
         costs=[

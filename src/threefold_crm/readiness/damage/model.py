@@ -57,6 +57,7 @@ class Basis:
     ``response_seconds``: until the incident is resolved. ``selling_seconds`` and ``history_seconds``: the time in which
     orders arrive, within the outage and within the sales history. ``won``: the deals of that history, by currency.
     ``priced`` and ``unpriced``: the issues that miss a deadline, with and without the price of a product.
+    ``undated_deals``: the number of won deals that are left out, because the day on which they were won is unknown.
     """
 
     outage_seconds: int
@@ -67,6 +68,7 @@ class Basis:
     priced: Mapping[str, Pool] = field(default_factory=dict)
     unpriced: Pool = Pool(0, 0)
     costs: Sequence[Cost] = ()
+    undated_deals: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +111,14 @@ class Estimate:
     customers: tuple[Share, ...]
     products: tuple[Share, ...]
     assumptions: tuple[Assumed, ...] = ()
+    undated_deals: int = 0
+
+    @property
+    def undated_note(self) -> str:
+        """The sentence about the won deals that are left out; empty if there are none."""
+        if not self.undated_deals:
+            return ""
+        return f"{plural(self.undated_deals, 'won deal is', 'won deals are')} left out for lack of a date."
 
     @property
     def loss(self) -> dict[str, int]:
@@ -141,6 +151,7 @@ class Estimate:
             tuple(Share(**each) for each in record["customers"]),
             tuple(Share(**each) for each in record["products"]),
             tuple(Assumed(**each) for each in record["assumptions"]),
+            record.get("undated_deals", 0),  # earlier versions left none out
         )
 
 
@@ -160,6 +171,7 @@ def estimate(basis: Basis, values: _Values, described: tuple[Assumed, ...] = ())
         _shares((line, pool.customers) for line, pool in parts),
         _shares((line, pool.products) for line, pool in parts),
         described,
+        basis.undated_deals,
     )
 
 
@@ -199,7 +211,8 @@ def _orders(basis: Basis, values: _Values) -> Iterator[_Part]:
         rate = f"{money(other.number, other.currency)} per hour"
         sources.append((" outside the CRM", other.currency, Pool(0, other.number), HOUR_S, rate))
     if not sources:
-        missing = f"no deal with a value was won in {days}" if basis.history_seconds else f"no office hours in {days}"
+        deal = "deal with a value and a date" if basis.undated_deals else "deal with a value"
+        missing = f"no {deal} was won in {days}" if basis.history_seconds else f"no office hours in {days}"
         yield Line("lost_orders", "Lost orders", other.currency, None, missing), _UNATTRIBUTED
     for suffix, currency, pool, period, rate in sources:
         for item, label, part in (("lost_orders", "Lost orders", share), (DELAYED, "Delayed orders", WHOLE - share)):

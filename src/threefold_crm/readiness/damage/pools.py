@@ -30,8 +30,19 @@ class Window:
     judged_at: datetime
 
 
-# The day of a won deal is its close date, or the day of its last change if that is earlier or there is none.
-WON_ON: Final = "least(close_on, updated_at::date)"
+# The day on which the deal ``d`` was first moved to "won" in this CRM, from the data log. It is null for a deal that
+# was created as won, or that an import made so: such a deal may have been won years before.
+_MOVED_ON: Final = """
+    SELECT CASE WHEN changes -> 'stage' ->> 1 = 'won' AND reason IS DISTINCT FROM 'import' THEN at::date END
+    FROM crm.log l WHERE record_id = d.id AND changes -> 'stage' ? 'won' ORDER BY l.version LIMIT 1"""
+# The won deals that have a value. ``won_on`` is the earlier of the close date and the day of the move, or null. A close
+# date in the future is only an expectation. The log is read only for deals whose move can be the earlier one.
+WON_DEALS: Final = f"""
+    SELECT currency, account_id, value_cents, least(
+        CASE WHEN close_on <= current_date THEN close_on END,
+        CASE WHEN version > 1 AND coalesce(close_on > created_at::date, true) THEN ({_MOVED_ON}) END) AS won_on
+    FROM crm.deals d WHERE stage = 'won' AND deleted_at IS NULL AND value_cents > 0 OFFSET 0
+"""  # noqa: S608 - constants
 _ISSUE_COLUMNS: Final = """account_id, contact_id, product_id, created_at, first_response_due_at, first_responded_at,
     resolution_due_at, resolved_at, paused_at"""
 # A clock stops when the issue ends or waits for the customer (clocks/case_states.py).
@@ -40,12 +51,11 @@ _POOLS: Final = f"""
         SELECT {_ISSUE_COLUMNS} FROM crm.queries WHERE deleted_at IS NULL AND merged_into_id IS NULL
         UNION ALL SELECT {_ISSUE_COLUMNS} FROM crm.requests WHERE deleted_at IS NULL AND merged_into_id IS NULL
     ), sources AS MATERIALIZED (
-        SELECT 'won' AS source, currency, account_id AS customer, NULL::uuid AS product, count(*) AS count,
-            sum(value_cents) AS weight
-        FROM crm.deals d
-        WHERE stage = 'won' AND deleted_at IS NULL AND value_cents > 0
-            AND {WON_ON} BETWEEN %(first_day)s AND %(last_day)s AND {{deals}}
-        GROUP BY currency, account_id
+        SELECT CASE WHEN won_on IS NULL THEN 'undated' ELSE 'won' END AS source, currency, account_id AS customer,
+            NULL::uuid AS product, count(*) AS count, sum(value_cents) AS weight
+        FROM ({WON_DEALS}) d
+        WHERE (won_on IS NULL OR won_on BETWEEN %(first_day)s AND %(last_day)s) AND {{deals}}
+        GROUP BY 1, 2, 3
         UNION ALL
         SELECT CASE WHEN price_cents > 0 THEN 'priced' ELSE 'unpriced' END,
             CASE WHEN price_cents > 0 THEN currency ELSE '' END, coalesce(i.account_id, i.contact_id), i.product_id,
@@ -80,8 +90,9 @@ _POOLS: Final = f"""
 
 
 async def read(connection: Connection, window: Window, scope: Scope) -> dict[str, dict[str, Pool]]:
-    """The pools "won", "priced" and "unpriced", by currency. The currency of the last one is empty.
+    """The pools "won", "undated", "priced" and "unpriced", by currency. The currency of the last one is empty.
 
+    "undated" has the won deals whose day is unknown.
     The won deals of a customer are split among products by the number of its issues about each.
     """
     params = asdict(window) | {"max_named": MAX_NAMED, "rest": REST, "none": NONE} | scope.parameters
@@ -96,7 +107,7 @@ async def read(connection: Connection, window: Window, scope: Scope) -> dict[str
         pool = (row["source"], row["currency"])
         counts[pool] = counts.get(pool, 0) + int(row["count"])
         weights.setdefault(pool, {"customers": {}, "products": {}})[row["axis"]][row["key"]] = int(row["weight"])
-    found: dict[str, dict[str, Pool]] = {"won": {}, "priced": {}, "unpriced": {}}
+    found: dict[str, dict[str, Pool]] = {"won": {}, "undated": {}, "priced": {}, "unpriced": {}}
     for (source, currency), axes in weights.items():
         found[source][currency] = Pool(counts[source, currency], sum(axes["customers"].values()), **axes)
     return found

@@ -14,7 +14,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import policies, sla
 from threefold_crm.readiness.damage import assumptions, entered
 from threefold_crm.readiness.damage.assumptions import HISTORY_DAYS, Company, Value
-from threefold_crm.readiness.damage.pools import WON_ON
+from threefold_crm.readiness.damage.pools import WON_DEALS
 from threefold_crm.readiness.outreach.scope import Scope, scope_of
 from threefold_crm.request_context import Connection, Row
 
@@ -146,19 +146,19 @@ async def _company(
         sales_days=(day - row["first_won"]).days + 1 if row["first_won"] else HISTORY_DAYS,
         office_day_seconds=_seconds(opens, closes),
     )
-    return company, row["first_won"] is not None or row["has_issues"]
+    return company, row["has_won_deals"] or row["has_issues"]
 
 
 # The data log shows which seats were unlocked, also after they are locked again.
 _COMPANY: Final = f"""
     WITH won AS (
-        SELECT currency, count(*) AS deals, min({WON_ON}) AS first_won FROM crm.deals
-        WHERE stage = 'won' AND deleted_at IS NULL AND value_cents > 0 GROUP BY currency)
+        SELECT currency, count(*) AS deals, min(won_on) AS first_won FROM ({WON_DEALS}) d GROUP BY currency)
     SELECT coalesce(
             (SELECT currency FROM won ORDER BY deals DESC, currency LIMIT 1),
             (SELECT mode() WITHIN GROUP (ORDER BY currency) FROM crm.products WHERE deleted_at IS NULL),
             'EUR') AS currency,
         (SELECT min(first_won) FROM won) AS first_won,
+        EXISTS (SELECT FROM won) AS has_won_deals,
         EXISTS (SELECT FROM crm.queries WHERE deleted_at IS NULL)
             OR EXISTS (SELECT FROM crm.requests WHERE deleted_at IS NULL) AS has_issues,
         (SELECT count(*) FROM crm.users u WHERE role <> 'customer' AND active AND deleted_at IS NULL

@@ -31,13 +31,22 @@ async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
     estimate = damage.estimate
     if estimate is None:
         seconds = damage.situation.times.outage_seconds
-        return {"available": False, "fixed": False, "outage_seconds": seconds, "text": "", "totals": [], "items": []}
+        return {
+            "available": False,
+            "fixed": False,
+            "outage_seconds": seconds,
+            "text": "",
+            "totals": [],
+            "items": [],
+            "undated_deals": 0,
+        }
     loss, delayed, actual = estimate.loss, estimate.delayed, damage.actual(*LOSSES)
     return {
         "available": True,
         "fixed": bool(damage.fixed),
         "outage_seconds": estimate.outage_seconds,
         "text": amounts.about_all(loss),
+        "undated_deals": estimate.undated_deals,
         "totals": [
             {
                 "currency": currency,
@@ -70,6 +79,7 @@ async def section(connection: Connection, incident_id: UUID, now: datetime | Non
     assumed = tuple((each.label, each.text, SOURCES[each.source]) for each in estimate.assumptions)
     blocks: tuple[Block, ...] = (
         _facts(damage, estimate),
+        *([Paragraph(estimate.undated_note)] if estimate.undated_deals else []),
         Table(("Item", "Formula", "Amount"), lines),
         *_actual_costs(damage),
         Subheading("Damage by product"),
