@@ -28,11 +28,12 @@ from threefold.assembly.settings.web import Plan
 from threefold.engine.failover.switching.steps import Switches
 from threefold.kernel.errors import Unavailable
 from threefold.operations.calls.switch_record import CallRecord
-from threefold.operations.offsite_plan import call_rules, copies, failures, timeline
+from threefold.operations.offsite_plan import call_rules, copies, documents, failures, timeline
 from threefold.operations.offsite_plan.copies import Position
 from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
 from threefold.operations.offsite_plan.timeline import Entry
 from threefold.operations.offsite_plan.web.phone_links import with_phone_links
+from threefold_crm.readiness.incidents import printed
 
 
 def stored_plans(count: int = 1) -> list[StoredPlan]:
@@ -205,3 +206,11 @@ def test_telephone_numbers_become_links(text: str, html: str) -> None:
 def test_settings_that_would_expose_or_break_the_link_are_refused(settings: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
         Plan(**settings)
+
+
+def test_the_next_step_is_the_first_that_the_crm_does_not_have_as_done() -> None:
+    finished = {"text": "Call", "owner": "Ida", "done_at": START, "done_by": "Ida", "due_on": None}
+    waiting = finished | {"text": "Recover", "done_at": None}
+    expected = {"Step": "Recover", "Owner": "Ida", "State": "open"}
+    assert documents.next_step([printed.next_steps([finished, waiting, waiting | {"text": "Review"}])]) == expected
+    assert documents.next_step([printed.next_steps([finished])]) is None

@@ -10,6 +10,7 @@ from uuid import UUID, uuid4
 import pytest
 from playwright.async_api import Browser, expect
 
+from tests.support.browser.phone import check_first_screen, on_a_phone
 from tests.support.browser.world import CrmServer, Person
 from tests.support.sites.incident_samples import entry, site_failure, write_plan
 from threefold_crm.model.actor import SYSTEM
@@ -51,6 +52,7 @@ async def test_an_incident_from_its_opening_to_its_review(crm: CrmServer, browse
         await emil.page.get_by_label("Reply", exact=True).fill("Guten Tag!")
         assert not [url for url in requested if "/incidents" in url]
         incident = await open_and_lead(crm, ada)
+        await lead_on_a_phone(ada)
         await answer_with_scripts(emil)
         await move_calls(crm, ada, incident)
         await read_without_writes(crm, ada)
@@ -62,6 +64,8 @@ async def test_an_incident_from_its_opening_to_its_review(crm: CrmServer, browse
 
 async def open_and_lead(crm: CrmServer, ada: Person) -> UUID:
     page = ada.page
+    await page.goto("/plan")
+    await check_first_screen(page.get_by_role("link", name="Open an incident"), page.get_by_role("link", name="4567"))
     await page.goto("/incidents")
     await ada.sees_heading("No incidents")
     await page.get_by_role("link", name="Open an incident").click()
@@ -95,6 +99,28 @@ async def open_and_lead(crm: CrmServer, ada: Person) -> UUID:
     await ada.press("Save")
     await expect(page.locator("#incident-facts")).to_contain_text("A cable is cut.")
     return UUID(page.url.rpartition("/")[2])
+
+
+async def lead_on_a_phone(ada: Person) -> None:
+    page = ada.page
+    await page.goto("/plan")
+    go_to = page.get_by_role("link", name="Go to “Power failure”")
+    await check_first_screen(go_to)
+    async with on_a_phone(page):
+        await go_to.click()
+        await ada.sees_heading("Power failure")
+        calls, tell, number = (page.get_by_role("link", name=each) for each in ("Move the calls", "Tell the", "4567"))
+        await check_first_screen(page.get_by_text("Next: Order a generator"), calls, tell, number)
+        await ada.check_accessibility()
+        await ada.press("Mark as done")
+        await expect(page.locator("#incident-next")).to_contain_text("No step is open.")
+        await calls.click()
+        await expect(page.get_by_role("button", name="Move to the second centre")).to_be_in_viewport()
+        await tell.click()
+        await ada.sees_heading("Tell the customers")
+        await check_first_screen(page.get_by_label("Subject"))
+    await page.get_by_role("link", name="Overview").click()
+    await ada.sees_heading("Next steps")
 
 
 async def answer_with_scripts(emil: Person) -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from playwright.async_api import Browser, expect
+from playwright.async_api import Browser, Page, expect
 
+from tests.support.browser.phone import check_first_screen, on_a_phone
 from tests.support.browser.world import browser_user
 from tests.support.console import console
+from tests.support.crm.plan_world import pdf_words
 from tests.support.monitoring.receivers import webhook
 from tests.support.sites.offsite_plan import calls_section, plan_site, serve
 
@@ -30,12 +32,14 @@ async def test_the_board_leads_an_incident_without_the_database(browser: Browser
                 await page.goto(pages.link)
                 await expect(page.get_by_role("link", name="2312-5101")).to_have_attribute("href", "tel:+493023125101")
                 await check("plan")
-                await page.get_by_role("link", name="Incidents").click()
+                await read_on_a_phone_and_on_paper(page)
+                await page.get_by_role("link", name="Open an incident").click()
                 await page.get_by_label("Title").fill("Flood in the <cellar>")
                 await page.get_by_label("Your name").fill("Zoë")
                 await check("incidents")
                 await member.press("Open the incident")
                 await member.sees_heading("Flood in the <cellar>")
+                await find_the_next_step(page)
 
                 await page.get_by_label("Text", exact=True).fill("We work from the second site.")
                 await member.press("Save decision")  # the name is remembered
@@ -63,3 +67,21 @@ async def test_the_board_leads_an_incident_without_the_database(browser: Browser
                 await expect(page.locator("#timeline")).to_contain_text("The cellar is dry.")
                 await check("console-incident")
                 assert member.console_errors() == []
+
+
+async def read_on_a_phone_and_on_paper(page: Page) -> None:
+    await check_first_screen(page.get_by_role("link", name="Open an incident"), page.get_by_role("link", name="5101"))
+    step = "Restart the database, or fail over"
+    async with on_a_phone(page):
+        assert await page.evaluate("document.documentElement.scrollHeight") < 2000
+        await expect(page.get_by_text(step)).to_be_hidden()
+        assert step in pdf_words(await page.pdf())
+        await page.get_by_role("heading", name="The database is down").click()
+        await expect(page.get_by_text(step)).to_be_visible()
+
+
+async def find_the_next_step(page: Page) -> None:
+    calls, tell, number = (page.get_by_role("link", name=each) for each in ("Move the calls", "What to tell", "5101"))
+    await check_first_screen(page.get_by_text("First: "), calls, tell, number)
+    await tell.click()
+    await expect(page.locator("#scripts h3").first).to_be_in_viewport()

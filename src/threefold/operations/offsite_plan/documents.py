@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -65,6 +65,17 @@ def summary_of(plan: Json, incident: Incident) -> tuple[Section, ...]:
     rows = tuple((str(number), step["text"], step["owner"] or "") for number, step in enumerate(steps, 1))
     table = Table(("No.", "Step", "Owner"), rows, "The plan has no steps for this scenario.")
     return Section("What happened", (*texts, Facts(facts))), Section("Next steps", (table,))
+
+
+def next_step(summary: Iterable[Section]) -> Mapping[str, str] | None:
+    """Return the first step that is not done, with its "Step" and "Owner", from the result of `summary_of`.
+
+    The stores have the CRM's steps only as a table, whose "State" is "open", "due ..." or "done by ...". The plan's
+    steps have no state.
+    """
+    tables = (block for section in summary for block in section.blocks if isinstance(block, Table))
+    rows = (dict(zip(table.columns, row, strict=False)) for table in tables for row in table.rows)
+    return next((row for row in rows if "Step" in row and not row.get("State", "").startswith("done")), None)
 
 
 def scripts_of(plan: Json, incident: Incident) -> tuple[Section, ...]:

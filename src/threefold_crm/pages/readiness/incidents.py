@@ -131,6 +131,12 @@ async def _steps(connection: Connection, incident: Row) -> dict[str, Any]:
     return {"steps": await steps.steps_of(connection, incident["id"])}
 
 
+async def _next(connection: Connection, incident: Row) -> dict[str, Any]:
+    open_steps = (row for row in await steps.steps_of(connection, incident["id"]) if not row["done_at"])
+    reachable = (row for row in await plan_tables.listed(connection, BOARD) if row["phone"] or row["other_phone"])
+    return {"next_step": next(open_steps, None), "first_to_call": next(reachable, None)}
+
+
 async def _timeline(connection: Connection, incident: Row) -> dict[str, Any]:
     entries = await timeline.entries_of(connection, incident["id"])
     return {"entries": [row | {"after": span(measures.since(incident, row["at"]))} for row in entries[::-1]]}
@@ -150,6 +156,7 @@ async def _board(connection: Connection, _: Row) -> dict[str, Any]:
 
 
 _PARTS: Final = {
+    "incident-next": _next,
     "incident-facts": _facts,
     "incident-steps": _steps,
     "incident-timeline": _timeline,

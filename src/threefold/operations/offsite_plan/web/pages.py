@@ -59,9 +59,11 @@ async def _incident(
     overview = site.overview()
     incident = overview.incident(visit.request.path_params["id"])
     saved = next((each for each in incident.entries if each.id == visit.request.query_params.get("saved")), None)
+    summary = documents.summary_of(overview.plan, incident)
     context = {
         "incident": incident,
-        "summary": documents.summary_of(overview.plan, incident),
+        "summary": summary,
+        "next_step": documents.next_step(summary),
         "scripts": documents.scripts_of(overview.plan, incident),
         "call_status": await _call_status(site),
         "saved": saved,
