@@ -14,6 +14,7 @@ import pytest_asyncio
 from playwright.async_api import Browser, Dialog, ViewportSize, expect
 
 from tests.support.browser.internals import INTERNALS, expect_no_internals
+from tests.support.browser.phone import check_first_screen
 from tests.support.browser.world import CrmServer, Person
 from tests.support.crm.set_aside import SET_ASIDE_SQL
 from tests.support.waiting import pass_midnight
@@ -188,6 +189,16 @@ async def test_an_answer_with_gaps_and_its_customer(crm: CrmServer, company: Com
     await expect(page.locator("#record-words")).to_contain_text(code)
     page.remove_listener("dialog", answer)
     assert asked == [warning, warning.replace("[first name], ", "")]
+
+
+async def test_a_phone_shows_a_contacts_number_and_address_first(crm: CrmServer, company: Company) -> None:
+    page = company.ada.page
+    [(most_talked_to,)] = await crm.cluster.sql(
+        "SELECT c.id FROM crm.contacts c JOIN crm.interactions i ON i.contact_id = c.id"
+        " WHERE c.phone <> '' AND c.email <> '' GROUP BY c.id ORDER BY count(*) DESC LIMIT 1"
+    )
+    await page.goto(f"/records/contacts/{most_talked_to}")
+    await check_first_screen(page.locator("a[href^='tel:']"), page.locator("a[href^='mailto:']"))
 
 
 @pytest.mark.parametrize("kind", ["queries", "contacts"])
