@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from threefold.assembly.bootstrap.components import Components
     from threefold.assembly.bootstrap.crm_plugin import CrmPlugin
+    from threefold.engine.health.applications import Preset
     from threefold.engine.undo.rules import ApplicationRules
     from threefold.engine.undo.session import Session
     from threefold.operations.drill.sandbox import Sandbox
@@ -36,6 +37,11 @@ class _Plugin:
         from threefold_crm.wiring.plan_source import open_crm_database
 
         return open_crm_database(dsn, password, parts.clock)
+
+    def desk_preset(self) -> Preset:
+        from threefold_crm.wiring.desk_preset import PRESET
+
+        return PRESET
 
     def internal_tables(self) -> str:
         from threefold_crm.wiring.internal_tables import INTERNAL_TABLES

@@ -13,8 +13,10 @@ from uuid import UUID
 
 from fastapi import FastAPI, Request
 
+from threefold.kernel.errors import NotFound
 from threefold.ui.web.undo.backend import RecordsBackend
 from threefold_crm.datalog.change_hub import ChangeHub
+from threefold_crm.desk.site_link import SiteLink
 from threefold_crm.model.actor import Actor
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.request_context import Row, Tx
@@ -58,6 +60,7 @@ class Services:
     webhooks_private: bool = False  # receivers of webhooks may be in private networks
     records: RecordsBackend | None = None  # None: no records service is configured
     console_url: str = ""  # without a secret, so it gives no access
+    desk: SiteLink | None = None  # None: this CRM is no emergency desk
 
 
 def provide(app: FastAPI, services: Services | None, edge: EdgeServices) -> None:
@@ -71,6 +74,19 @@ def provide(app: FastAPI, services: Services | None, edge: EdgeServices) -> None
 def services_of(request: Request) -> Services:
     services: Services = request.app.state.services
     return services
+
+
+def is_desk(request: Request) -> bool:
+    services: Services | None = request.app.state.services
+    return services is not None and services.desk is not None
+
+
+def desk_of(request: Request) -> SiteLink:
+    """Return the link to the site of this emergency desk. Raises NotFound in any other CRM."""
+    desk = services_of(request).desk
+    if desk is None:
+        raise NotFound("there is nothing at this address")
+    return desk
 
 
 def edge_services_of(request: Request) -> EdgeServices:

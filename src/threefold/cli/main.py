@@ -55,7 +55,7 @@ _EVERYDAY: Final = {
 _HEADINGS: Final = {
     "Everyday commands": " ".join(_EVERYDAY),
     "Maintenance": "snapshot verify prune store keys service upgrade cost eject",
-    "Second site and disaster plan": "standby sentinel failover failback catch-up plan calls",
+    "Second site and disaster plan": "standby sentinel failover failback catch-up desk plan calls",
     "Single servers": "protect guard storage source",
     "The included CRM": "demo crm",
 }
@@ -75,6 +75,7 @@ _GROUPS: Final = {
     "store": "Scrub, repair, lock and replace the three stores; unhide objects after an attack.",
     "records": "Take back a wrong change or restore single records, and keep all newer work.",
     "drill": "Prove the recovery on an isolated copy, and keep signed reports.",
+    "desk": "Connect and feed an emergency desk, which tells customers while the site is gone.",
     "plan": "Read the disaster plan and the incidents without the database, or serve them at the second site.",
     "calls": "Move telephone calls to the second contact centre, and back.",
     "crm": "Run and administer the included CRM.",

@@ -19,7 +19,7 @@ from typing import Final
 _TAKES_SETTINGS: Final = (
     "console|check|protect|guard|status|snapshot|prune|cost|sentinel|list|failover|failback|catch-up|standby|recover"
     "|verify|eject|alerts (?:test|set)|service install-database"
-    "|(?:files|drill|upgrade|source|keys|store|crm|plan|calls|records) [a-z][a-z-]+"
+    "|(?:files|drill|upgrade|source|keys|store|crm|desk|plan|calls|records) [a-z][a-z-]+"
 )
 _TAKES_FOLDER: Final = "up|down"
 _TAKES_SYSTEM: Final = "service (?:install|restart|uninstall)"
@@ -34,8 +34,9 @@ _COMMAND: Final = (
 _INVITATION: Final = r"(?:^ *|[:;] |  |&& |\b(?:[Rr]un|[Ss]ee|[Uu]se|[Tt]ry|[Tt]hen|(?:[Ss]|[Rr]es)tart|with|or) )"
 _BEFORE_COMMAND: Final = rf"(?:{_INVITATION}|[`(]|\[[a-z /]+\] ?|^ *(?:\d+\.|[-→]) )$"
 _AFTER_COMMAND: Final = r"$|[`;)\n]|[,.:](?! --)|\[/| [ (&#|]"
-# Text that is not for this shell: a line of a unit, of settings or of a Containerfile, and a command in a container.
-_ELSEWHERE: Final = r"^Exec\w+=|^# |pre_promote: $|\bRUN |\b(?:docker|podman|kubectl) [^`;,]*$"
+# Text that is not for this shell: a line of a unit, of settings or of a Containerfile, and a command in a container
+# or at an emergency desk's site.
+_ELSEWHERE: Final = r"^Exec\w+=|^# |(?:pre_promote|at the site): +$|\bRUN |\b(?:docker|podman|kubectl) [^`;,]*$"
 # Without arguments, these usually name a process or an earlier step.
 _NAMES: Final = (
     r"up|init|protect|guard|standby|sentinel|recover|service install|(?:files|source) run|\w+ (?:serve|watch)"

@@ -250,8 +250,10 @@ def _up(service: Service, system: SystemSettings, settings: Settings) -> Service
     if not home.owns_primary or home.config != system.file.resolve():
         raise _missing(system, Role.UP, "the database of `threefold init` without --database")
     console = _console(service, system, settings)
+    tls_files = [system.path(path) for path in (settings.desk.tls_certificate, settings.desk.tls_key) if path]
     return replace(
         console,
+        reads=(*console.reads, *tls_files),
         arguments=("up", str(home.folder), "--stop-on-failure"),
         environment={AS_SERVICE: "1", OWN_GUARD: "0"},
         folders=(home.folder, *console.folders),

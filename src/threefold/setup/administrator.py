@@ -133,11 +133,17 @@ class Administrator:
                 self._note(f"in database {other}, so that its owner can restore a dump of it:")
                 await self._apply(connection, [revoke_rules(primary.role)])
 
-    async def allow_lookup(self, primary: ExistingPrimary, database: str, references: Sequence[str]) -> None:
-        """Grant what the role lacks to look up the files of the rows in a database. Raises Refused, Unavailable."""
+    async def allow_lookup(
+        self,
+        primary: ExistingPrimary,
+        database: str,
+        queries: Sequence[str],
+        purpose: str = "look up the files of its rows",
+    ) -> None:
+        """Grant what the role lacks to run these queries in a database. Raises Refused, Unavailable."""
         async with self._session(primary, database) as connection:
-            if statements := await asyncio.to_thread(lacking_grants, connection, primary.role, references):
-                self._note(f"in database {database}, so that Threefold can look up the files of its rows:")
+            if statements := await asyncio.to_thread(lacking_grants, connection, primary.role, queries):
+                self._note(f"in database {database}, so that Threefold can {purpose}:")
                 await _rows(connection, "SET lock_timeout = '2s'")
                 await self._apply(connection, statements)
 

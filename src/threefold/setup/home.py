@@ -67,7 +67,7 @@ class Home(HomeFolder):
         if new_store is not None and new_store not in names:
             hint = f"the settings name {', '.join(names)}" if names else "see docs/howto/replace-a-store.md"
             raise BadInput(f"there is no store {new_store} on this machine", hint=hint)
-        for store in home.settings.store if home.owns_primary else ():
+        for store in home.local_stores if home.owns_primary else ():
             if store.endpoint is None or (store.name != new_store and not home.has_storage(store.name)):
                 raise BadInput(
                     f"`threefold up` cannot run store {store.name}: {home.storage(store.name)} is missing or empty",
@@ -90,7 +90,8 @@ class Home(HomeFolder):
     @property
     def local_stores(self) -> list[Store]:
         """The stores whose servers `threefold up` runs, also those whose folder is lost."""
-        return [store for store in self.settings.store if self.owns_primary or self._is_local(store)]
+        runs_all = self.owns_primary and not self.settings.desk.here  # only a desk has a choice of its stores
+        return [store for store in self.settings.store if runs_all or self._is_local(store)]
 
     def _is_local(self, store: Store) -> bool:
         if not (store.endpoint or "").startswith("http://127.0.0.1:"):

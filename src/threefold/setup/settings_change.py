@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import tomlkit
 
+from threefold.assembly.settings.desk import KEY_FILE
 from threefold.assembly.settings.sections import load_tables
 from threefold.assembly.settings.toml_tables import off_paths, with_key, without_off
 from threefold.kernel import text_file
@@ -57,13 +58,27 @@ def set_receivers(config: Path, given: Unattended, *, without: Collection[str] =
     values = dict.fromkeys(deleted) | given.alerts_keys()
     if _has_had_webhook(text_file.read_text(config)):
         values.pop("webhook_messages", None)  # the receiver may rely on the messages that it has got so far
-    # The systems of /etc/threefold share a folder.
-    prefix = "" if config.resolve().name == "threefold.toml" else f"{config.resolve().stem}."
     secrets = {}
     for name, secret in given.secrets().items():
-        secrets[f"secrets/{prefix}{name}"] = secret
-        values[name.removeprefix("alerts.")] = f"file:secrets/{prefix}{name}"
+        secrets[_secret_path(config, name)] = secret
+        values[name.removeprefix("alerts.")] = f"file:{_secret_path(config, name)}"
     change_settings(config, _with_alerts(text_file.read_text(config), values), secrets)
+
+
+def set_desk(config: Path, url: str, key: str) -> None:
+    """Name the emergency desk in [desk], and store its key. Raises BadInput."""
+    path = _secret_path(config, KEY_FILE)
+    text = without_off(text_file.read_text(config), [("desk", "url"), ("desk", "key")])
+    if not re.search(r"^\[desk\]", text, re.MULTILINE):
+        text += "\n[desk]\n"
+    text = with_key(text, "desk", "key", f"file:{path}")
+    change_settings(config, with_key(text, "desk", "url", url), {path: key})
+
+
+def _secret_path(config: Path, name: str) -> str:
+    """Return the path of a secret's file. The systems of /etc/threefold share a folder, so they add their names."""
+    prefix = "" if config.resolve().name == "threefold.toml" else f"{config.resolve().stem}."
+    return f"secrets/{prefix}{name}"
 
 
 def _has_had_webhook(text: str) -> bool:

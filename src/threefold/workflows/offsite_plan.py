@@ -35,8 +35,9 @@ def site_of(parts: Components, report: Report, crm: CrmSource | None = None, sta
     measure = partial(_measure, status or partial(read_protection, parts))
     findings = Measuring(measure, _texts(Level.UNKNOWN, (), None), parts.clock, report)
     check = partial(require_production, parts, "save the plan")
+    desk = parts.settings.desk.url
     return PlanSite(
-        SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, findings, has_crm, crm, calls, check)
+        SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, findings, has_crm, crm, calls, check, desk)
     )
 
 

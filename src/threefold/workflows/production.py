@@ -69,10 +69,11 @@ async def judge_active_primary(parts: Components) -> Judgement | None:
     return None
 
 
-async def require_production(parts: Components, action: str) -> None:
+async def require_production(parts: Components, action: str) -> Judgement | None:
     """Keep a copy or a replaced site from changing production's stores. ``action`` follows "cannot" in the error.
 
     A host that cannot ask the primary, such as an administrator's, is refused only by what its folder remembers.
+    It gets None instead of the judgement.
     Raises Refused, or Unavailable while production seems to run on another server.
     """
     judgement = await judge_active_primary(parts)
@@ -81,7 +82,7 @@ async def require_production(parts: Components, action: str) -> None:
     elif role := guard_files(parts.settings).role():
         standing, leader = Standing(role), None
     else:
-        return
+        return None
     if standing.needs_person:
         reason = standing_reason(standing, leader, parts.settings)
         raise Refused(f"cannot {action}: {reason.text}", hint=reason.remedy)
@@ -90,6 +91,7 @@ async def require_production(parts: Components, action: str) -> None:
             f"cannot {action}: the DRaaS server's last report is about another server, or an earlier start of this one",
             hint="run this where production runs; `threefold status` shows the DRaaS server",
         )
+    return judgement
 
 
 async def choose_as_production(primary: PrimaryAddress, judgement: Judgement) -> None:

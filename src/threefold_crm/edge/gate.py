@@ -29,7 +29,9 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from threefold.kernel import desk_protocol
 from threefold.kernel.errors import Unavailable
+from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge import headers, idempotency, read_only_state, request_context, sessions
 from threefold_crm.edge.components import Edge
 from threefold_crm.edge.deferrable import deferrable, max_bytes
@@ -46,7 +48,8 @@ PUBLIC: Final = frozenset(
         *("/healthz", "/readyz", "/api/v1/openapi.json", "/api/v1/docs", "/connect/availability"),
     }
 )
-PUBLIC_FOLDERS: Final = ("/static/", "/api/v1/docs/", "/unsubscribe/")
+# The last two check a token or a key of their own.
+PUBLIC_FOLDERS: Final = ("/static/", "/api/v1/docs/", "/unsubscribe/", desk_protocol.PREFIX)
 BEGIN: Final = frozenset(
     {
         "/connect/invitation",
@@ -54,6 +57,7 @@ BEGIN: Final = frozenset(
         *("/connect/signin/options", "/connect/signin"),
     }
 )
+_LIMITED: Final = BEGIN | {REPORT_PATH}  # these need no session, so each address has a rate limit
 # Changes that are allowed in read-only mode, so that an administrator can sign in and end it.
 ALWAYS: Final = frozenset({*BEGIN, "/connect/signout", "/api/v1/read-only", "/admin/read-only"}) - {"/connect/enrol"}
 ANY_NAME: Final = frozenset({"/healthz", "/readyz"})  # monitoring may use the IP address instead of the host name
@@ -68,7 +72,7 @@ _LAST_EVENT: Final = b"event: signed-out\ndata: {}\n\n"
 
 def is_public(path: str) -> bool:
     """Return whether a request for this path needs no session."""
-    return path in PUBLIC | BEGIN or path.startswith(PUBLIC_FOLDERS)
+    return path in PUBLIC | _LIMITED or path.startswith(PUBLIC_FOLDERS)
 
 
 class EdgeMiddleware:
@@ -147,7 +151,7 @@ class _RequestHandler:
         self._body = RequestBody(
             receive, max_body_bytes(self._path, request_headers), request_headers.get("content-length"), hold
         )
-        if self._path in BEGIN:
+        if self._path in _LIMITED:
             self._limit(edge.begin.take(self._caller(), edge.clock.monotonic()))
         elif not self._public:
             response = await self._authenticate(self._body)

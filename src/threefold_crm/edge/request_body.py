@@ -13,6 +13,8 @@ from typing import Final
 
 from starlette.types import Message, Receive
 
+from threefold.kernel.desk_protocol import HEARTBEAT_PATH
+from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge.errors import TooLarge
 from threefold_crm.edge.headers import RequestHeaders
 
@@ -27,6 +29,8 @@ def max_body_bytes(path: str, request_headers: RequestHeaders) -> int:
     """The size limit of a request's body, in bytes."""
     if path.startswith("/connect/"):
         return _MAX_CONNECT_BYTES
+    if path in {REPORT_PATH, HEARTBEAT_PATH}:  # these are read without a session
+        return _MAX_BYTES
     if not request_headers.get("content-type").lower().startswith(_UPLOAD_TYPES):
         return _MAX_BYTES
     return _MAX_IMPORT_BYTES if path == "/import" or path.startswith("/api/v1/imports/") else _MAX_UPLOAD_BYTES

@@ -37,6 +37,7 @@ OPT_OUT_FOOTER: Final = (
     'You can reply to this e-mail. To get no more notices like this one, reply "unsubscribe" or ',
     "opt out here",
 )
+_REPORT_LEAD: Final = "To report an issue during the interruption: "
 _COPY_FOOTER: Final = "This is a copy of our answer to a customer. If you reply, the customer can read your reply."
 _FOOTERS: Final = {"notification": ("", "Open it in the CRM"), rules.OUTREACH: OPT_OUT_FOOTER}
 _HTML: Final = """<!doctype html>
@@ -54,6 +55,7 @@ class Identity:
     name: str
     public_url: str
     subaddress: bool = False
+    report_path: str = ""  # of an emergency desk's public form, which each notice names
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +205,10 @@ def _bodies(mail: Mapping[str, Any], identity: Identity) -> tuple[str, str]:
     if mail["purpose"] == "copy":
         text += f"\n\n-- \n{_COPY_FOOTER}"
     html = escape(text).replace("\r\n", "\n").replace("\n", "<br>")
+    if mail["purpose"] == rules.OUTREACH and identity.report_path:
+        form = identity.public_url.rstrip("/") + identity.report_path
+        text += f"\n\n{_REPORT_LEAD}{form}"
+        html += f'<br><br>{_REPORT_LEAD}<a href="{escape(form)}">{escape(form)}</a>'
     if not mail["link"]:
         return text + "\n", _HTML.format(text=html, link="")
     url = identity.public_url.rstrip("/") + mail["link"]

@@ -21,6 +21,7 @@ WITHDRAWN_CONSENTS: Final = {NO_ADVERTISING: "consent_mail", NO_CALLS: "consent_
 CUSTOMER: Final = "customer"  # by the link in an e-mail, or by a reply
 EMPLOYEE: Final = "employee"  # in a form, or through the API
 MERGE: Final = "merge"  # taken over from a contact that was merged into this one
+FEED: Final = "feed"  # the application that feeds an emergency desk
 IMPORT_PREFIX: Final = "import:"  # followed by the id of the import
 
 

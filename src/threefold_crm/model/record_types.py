@@ -113,6 +113,7 @@ PRIORITIES: Final = {1: "urgent", 2: "high", 3: "normal", 4: "low"}
 # Record types that can have tags and files.
 LINKABLE: Final = ("accounts", "contacts", "products", "queries", "requests", "deals", "tasks")
 
+NO_COMPANY: Final = "(No company)"  # at an emergency desk, the account that gives private customers a place and orders
 PHONE: Final = Field("phone", default="", maximum=40)
 OTHER_PHONES: Final = Field("other_phones", FieldType.PHONES, default=(), maximum=20)
 

@@ -26,6 +26,7 @@ from threefold_crm.readiness.outreach import portal
 from threefold_crm.records import attachments, deleted_customers
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
+from threefold_crm.services import is_desk
 
 router = APIRouter()
 router.include_router(downloads.router)
@@ -45,7 +46,7 @@ _REQUEST_LABELS: Final = {
 @router.get("/")
 async def home(request: Request, ctx: CurrentContext, after: str | None = None, before: str | None = None) -> Response:
     if not ctx.actor.is_customer:
-        return RedirectResponse(_STAFF_HOME, 303)
+        return RedirectResponse("/desk" if is_desk(request) else _STAFF_HOME, 303)
     async with ctx.read() as connection:
         found = await own_cases.page(connection, ctx.actor, after=after, before=before)
         now = await database_now(connection)

@@ -104,9 +104,30 @@ _ADMINISTRATOR_MORE = (
         ),
     ),
 )
+# An emergency desk shows only what the day needs.
+_DESK = (
+    (
+        "",
+        (
+            MenuItem("Emergency desk", "/desk", "home"),
+            MenuItem("Incidents", "/incidents", "alert"),
+            MenuItem("Plan", "/plan", "shield"),
+            MenuItem("Take a call", "/call", "call"),
+            MenuItem("Queue", "/queue", "inbox"),
+            MenuItem("Issues", "/records/queries", "question"),
+            MenuItem("Contacts", "/records/contacts", "people"),
+        ),
+    ),
+)
+_DESK_MORE = frozenset(
+    {
+        *("/records/tasks", "/mail/incoming", "/mail/outgoing", "/bin", "/intake"),
+        *("/admin/people", "/admin/settings", "/admin/audit", "/admin/read-only"),
+    }
+)
 
 
-def menu_of(actor: Actor, path: str) -> Menu:
+def menu_of(actor: Actor, path: str, *, is_desk: bool = False) -> Menu:
     """The menu of a user, with the current entry marked."""
     path = path.replace("/records/requests", "/records/queries")  # both lists of issues have one entry
 
@@ -115,4 +136,7 @@ def menu_of(actor: Actor, path: str) -> Menu:
 
     if actor.role is Role.CUSTOMER:
         return Menu(marked([("", _CUSTOMER)]), ())
-    return Menu(marked(_EMPLOYEE), marked(_EMPLOYEE_MORE + (_ADMINISTRATOR_MORE if actor.is_administrator else ())))
+    whole = Menu(marked(_EMPLOYEE), marked(_EMPLOYEE_MORE + (_ADMINISTRATOR_MORE if actor.is_administrator else ())))
+    if is_desk:
+        return Menu(marked(_DESK), [("Tools", [item for item in whole.items if item.href in _DESK_MORE])])
+    return whole

@@ -19,7 +19,7 @@ from threefold_crm.mail_in import people
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages import call_form
 from threefold_crm.pages.rendering import ENVIRONMENT, STATIC, static
-from threefold_crm.services import edge_services_of, services_of
+from threefold_crm.services import edge_services_of, is_desk, services_of
 
 router = APIRouter()
 
@@ -88,7 +88,7 @@ async def join(request: Request) -> Response:
 
 @router.get("/signin")
 async def signin(request: Request) -> Response:
-    return _page(request, "signin.html")
+    return _page(request, "signin.html", is_desk=is_desk(request))
 
 
 @router.get("/offline")

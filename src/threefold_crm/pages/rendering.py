@@ -33,7 +33,7 @@ from threefold_crm.model.record_types import ISSUE_LISTS, RECORD_TYPES, list_nam
 from threefold_crm.pages.formatting import FILTERS
 from threefold_crm.pages.navigation import menu_of
 from threefold_crm.request_context import Reply, RequestContext
-from threefold_crm.services import edge_services_of
+from threefold_crm.services import edge_services_of, is_desk
 
 _FOLDER: Final = Path(__file__).parent
 STATIC: Final = _FOLDER / "static"
@@ -117,7 +117,7 @@ def text_of(request: Request, template: str, context: Mapping[str, Any] | None =
         "path": request.url.path,
         "actor": actor,
         "site": edge_services_of(request).site(),
-        "main_menu": menu_of(actor, request.url.path),
+        "main_menu": menu_of(actor, request.url.path, is_desk=is_desk(request)),
         **(context or {}),
     }
     wanted = block or _requested_block(request)

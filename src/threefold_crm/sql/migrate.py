@@ -27,6 +27,17 @@ _CREATE_MIGRATIONS_TABLE = """
         set text NOT NULL, number integer NOT NULL, name text NOT NULL, checksum text NOT NULL,
         applied_at timestamptz NOT NULL DEFAULT now(), PRIMARY KEY (set, number))
 """
+# Tables of extensions, such as PostGIS, and of Threefold itself are no application.
+_FOREIGN_TABLES = """
+    WITH tables AS (
+        SELECT c.oid, nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$|threefold_)')
+    SELECT relname::text FROM tables t
+    WHERE NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = t.oid AND deptype = 'e')
+      AND NOT EXISTS (SELECT FROM tables JOIN pg_attribute ON attrelid = oid
+                      WHERE (nspname, relname, attname) = ('crm', 'migrations', 'set'))
+    ORDER BY 1 LIMIT 3
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +64,20 @@ def read_set(name: str, folder: Traversable) -> list[Migration]:
 
 def crm_set() -> list[Migration]:
     return read_set("crm", files("threefold_crm.sql.schema"))
+
+
+def refuse_foreign_database(connection: psycopg.Connection[Any]) -> None:
+    """Raise Refused if the database has the tables of another application, and not yet those of the CRM."""
+    with connection.transaction():
+        names = [name for (name,) in connection.execute(_FOREIGN_TABLES)]
+    if names:
+        raise Refused(
+            f"the database {connection.info.dbname} holds another application, with tables such as "
+            f"{', '.join(names)}; nothing was created",
+            hint="for a disaster plan for that application, remove [crm] and set up an emergency desk: "
+            "docs/howto/emergency-desk.md\nTo run the included CRM, name a database of its own in [crm] dsn, or agree "
+            "to its tables in this one with share_database = true",
+        )
 
 
 def migrate(connection: psycopg.Connection[Any], *sets: Sequence[Migration]) -> list[Migration]:

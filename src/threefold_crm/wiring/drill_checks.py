@@ -13,6 +13,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,9 @@ from threefold.operations.drill.sandbox import Sandbox
 from threefold.operations.drill.setup import PlanExport
 from threefold_crm.edge.device_client import DeviceClient
 from threefold_crm.edge.invitations import first_administrator
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.readiness.damage.summary import figures
+from threefold_crm.readiness.incidents.incidents import open_by_hand
 from threefold_crm.readiness.outreach.audience import count_reachable
 from threefold_crm.readiness.plan.export import export_plan
 from threefold_crm.readiness.plan.reading import seats
@@ -84,7 +88,8 @@ class CrmChecks:
         async with Database(conninfo, self.parts.clock, size=2) as database, database.read() as connection:
             plan = await export_plan(connection)
             seat_count, reachable = len(await seats(connection)), await count_reachable(connection)
-        return plan, contact_centre_checks(plan, stored, seats=seat_count, reachable=reachable)
+            rehearsal = await _rehearse_day(database) if self.parts.settings.desk.here else ()
+        return plan, (*contact_centre_checks(plan, stored, seats=seat_count, reachable=reachable), *rehearsal)
 
     async def _login(self, copy: Copy) -> Login:
         user = conninfo_to_dict(self.dsn).get("user")
@@ -144,6 +149,19 @@ class _Visit:
         if found.json()["name"] != name:
             raise Unavailable("the new account came back with another name")
         return "a new account was saved and read back"
+
+
+async def _rehearse_day(database: Database) -> tuple[Check, ...]:
+    """Open an exercise on the copy of an emergency desk, and look at its steps and its estimate."""
+    async with database.write(SYSTEM) as tx:
+        exercise = await open_by_hand(tx, "site-lost", began_at=tx.now - timedelta(days=1), exercise=True)
+        steps = await tx.connection.execute("SELECT FROM crm.incident_steps WHERE incident_id = %s", [exercise["id"]])
+        damage = await figures(tx.connection, exercise["id"])
+    estimate = f"a day without the site: {damage['text']}" if damage["available"] else "the desk has no orders"
+    return (
+        Check("An incident gets its steps", steps.rowcount > 0, f"steps for a lost site: {steps.rowcount}"),
+        Check("The damage can be estimated", damage["available"], estimate),
+    )
 
 
 def _write_settings(folder: Path, dsn: str, listen: str, url: str) -> Path:

@@ -11,6 +11,7 @@ from threefold.assembly.settings.crm_mail import host_and_port
 from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.clock import Clock
 from threefold.kernel.oauth import Tokens
+from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.background import BackgroundTask
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
@@ -83,7 +84,8 @@ def _sending(
     mail, server = settings.crm.mail, smtp_server_of(settings, clock)
     if server is None or mail.address is None:
         return (partial(keep_unsent, database, clock),)
-    identity = Identity(mail.address, mail.name, settings.crm.public_url, mail.subaddress)
+    report_path = REPORT_PATH if settings.desk.here else ""
+    identity = Identity(mail.address, mail.name, settings.crm.public_url, mail.subaddress, report_path)
     sender = partial(MailSender, database, clock, server, identity, SentJournal(settings.path(mail.journal)))
     return sender().run, sender(outreach=True, allowed=allowed).run, partial(waves.run, database, clock, allowed)
 

@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 
 import psycopg
 
 from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.desk_protocol import STATE_FILE
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.words import first_line
 from threefold.operations.offsite_plan.web import PLAN_ENTRANCE
@@ -22,6 +24,7 @@ from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.clocks.escalation import escalation
 from threefold_crm.datalog.change_hub import ChangeHub
+from threefold_crm.desk.site_link import LinkDeps, SiteLink
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.app import AppDeps, Pages, create_app, edge_migrations
 from threefold_crm.edge.background import BackgroundTask
@@ -42,7 +45,7 @@ from threefold_crm.readiness.plan.reminders import reminding
 from threefold_crm.sample.company import Company, load_company
 from threefold_crm.services import Services
 from threefold_crm.sql.database import Database
-from threefold_crm.sql.migrate import Migration, crm_set, migrate
+from threefold_crm.sql.migrate import Migration, crm_set, migrate, refuse_foreign_database
 from threefold_crm.sql.server_monitor import split_conninfo
 from threefold_crm.wiring import ledger_replay
 from threefold_crm.wiring.database import (
@@ -110,6 +113,8 @@ def prepare(settings: CrmSettings, conninfo: str = "") -> list[Migration]:
     ``conninfo``: the database, by default the one in the settings.
     """
     with psycopg.connect(conninfo or conninfo_of(settings)) as connection:
+        if not settings.crm.share_database:
+            refuse_foreign_database(connection)
         return migrate(connection, crm_set(), edge_migrations())
 
 
@@ -170,6 +175,7 @@ def application(
     measured = CrmProtection(protection, clock)
     plan_url = plan_url_of(settings)
     about = SiteInfo(crm.site or UNNAMED, dict(sites or {}), measured.epoch, measured.lacking, measured.state, plan_url)
+    desk = _site_link(settings, database, ledger, clock, read_only=read_only) if settings.desk.here else None
     writer_loops: tuple[BackgroundTask, ...] = (
         partial(escalation, database, clock),
         partial(answer_clocks.run, database, clock),
@@ -179,6 +185,7 @@ def application(
         partial(ledger_replay.keep_in_agreement, database, ledger, clock),
         partial(import_files.expire_regularly, database, clock),
         *mail_tasks(settings, database, clock, ledger),
+        *([desk.watch] if desk else []),
     )
     services = Services(
         live=live,
@@ -189,6 +196,7 @@ def application(
         webhooks_private=crm.webhooks_to_private,
         records=_records_client(settings),
         console_url=settings.console.url(),
+        desk=desk,
     )
     app = create_app(
         AppDeps(
@@ -208,6 +216,21 @@ def application(
         )
     )
     return MeasuredApp(app, database, clock, measured.resume)
+
+
+def _site_link(
+    settings: CrmSettings, database: Database, ledger: ErasureLedger, clock: Clock, *, read_only: bool
+) -> SiteLink:
+    deps = LinkDeps(
+        database,
+        clock,
+        file=settings.path(Path(STATE_FILE)),
+        key=partial(settings.secret, str(settings.desk.key)),
+        silence_s=settings.desk.silence.total_seconds(),
+        erase=partial(erasure.erase, ledger=ledger, hooks=ledger_replay.HOOKS),
+        accepts_changes=lambda: not read_only and accepts_changes(database),
+    )
+    return SiteLink(deps)
 
 
 def plan_url_of(settings: CrmSettings) -> str:

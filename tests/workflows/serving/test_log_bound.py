@@ -157,7 +157,7 @@ async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeyp
 
 async def test_a_generous_max_memory_prevents_no_snapshot(monkeypatch):
     monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 700 * 10**6)
-    monkeypatch.setattr(log_bound_access, "run_snapshot", AsyncMock(return_value=""))
+    monkeypatch.setattr(log_bound_access, "run_at_low_priority", AsyncMock(return_value=""))
     parts = SimpleNamespace(settings=SimpleNamespace(snapshot=Snapshot(max_memory="1GB")))
     assert await log_bound_access.SnapshotAccess(parts, []).take() == ""
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:  # the help loads this module, and must stay fast
 
     from threefold.assembly.bootstrap.components import Components
     from threefold.assembly.settings.sections import Settings
+    from threefold.engine.health.applications import Preset
     from threefold.engine.undo.rules import ApplicationRules
     from threefold.engine.undo.session import Session
     from threefold.operations.drill.sandbox import Sandbox
@@ -43,6 +44,9 @@ class CrmPlugin(Protocol):
         self, parts: Components, dsn: str, password: str | None
     ) -> AbstractAsyncContextManager[CrmSource]:
         """Open the CRM's database for `threefold plan`, which copies the plan from it. It need not answer yet."""
+
+    def desk_preset(self) -> Preset:
+        """Return the queries with which the CRM feeds an emergency desk."""
 
     def internal_tables(self) -> str:
         """Return a query for the OIDs of the CRM's tables whose changes `threefold records` does not list."""

@@ -44,6 +44,7 @@ from threefold.operations.offsite_plan.timeline import merged
 from threefold.postgres.conninfo import database_name
 
 _OUTAGES: Final = ("site-lost", "database-down")  # scenarios of an incident
+_DESK: Final = "The emergency desk was not tried; `threefold drill run` on its machine rehearses the day there."
 _NO_CRM: Final = "The included CRM is not installed on this machine, so it was not started on the copy."
 _SHEET_LIMIT: Final = "The operator gave the passphrase and the stores' keys. Where they are kept was not checked."
 
@@ -73,7 +74,8 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
         if store.name in parts.stores
     }
     crm = _crm_part(parts, plan, sandbox)
-    missing_crm = [_NO_CRM] if settings.crm and not crm else []
+    untried = [_NO_CRM] if settings.crm and not crm else []
+    untried += [_DESK] if settings.desk.url else []
     source = _source(settings, with_roles=plan.url is not None)
     database = database_name(settings.system.dsn) if source is None else source.database
     if settings.crm is not None:
@@ -107,7 +109,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
         crm=crm,
         stored_plan=partial(_stored_plan, parts) if settings.crm else None,
         promote_source=partial(_promote, source, parts.clock) if source else None,
-        not_checked=(_SHEET_LIMIT if from_stores else _kept_here(parts), *_local_stores(parts), *missing_crm),
+        not_checked=(_SHEET_LIMIT if from_stores else _kept_here(parts), *_local_stores(parts), *untried),
         file_sets=sets,
     )
 

@@ -6,6 +6,7 @@ import socket
 from pathlib import Path
 from typing import Final
 
+from threefold.assembly.settings.desk import Desk
 from threefold.assembly.settings.web import Console, WebServer
 from threefold.kernel.errors import BadInput
 from threefold.kernel.loopback import is_loopback
@@ -29,7 +30,7 @@ def listener_of(section: WebServer, address: str, *, or_free_port: bool = False)
     return server.listen(address, or_free_port=or_free_port)
 
 
-def certificate_of(section: WebServer, folder: Path) -> tuple[Path, Path] | None:
+def certificate_of(section: WebServer | Desk, folder: Path) -> tuple[Path, Path] | None:
     """The certificate and its key; relative paths start at ``folder``. Raises BadInput if they cannot be used."""
     if section.tls_certificate is None:
         return None
@@ -53,5 +54,5 @@ def copies_folder(console_folder: Path, system: str) -> Path:
     return console_folder.absolute() / "copies" / system
 
 
-def _name(section: WebServer) -> str:
+def _name(section: WebServer | Desk) -> str:
     return f"[{type(section).__name__.lower()}]"

@@ -29,6 +29,9 @@ class Crm(Section):
     password: Reference | None = Field(
         default=None, description="The role's password, by reference. Absent: libpq looks into ~/.pgpass."
     )
+    share_database: bool = Field(
+        default=False, description="Create the CRM's tables although its database has those of another application."
+    )
     site: str = Field(
         default="", description="The name of the site where this CRM runs, shown in the banner of every page."
     )

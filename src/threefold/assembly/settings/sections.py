@@ -30,6 +30,7 @@ from threefold.assembly.settings.calls import Calls
 from threefold.assembly.settings.catch_up import CatchUp
 from threefold.assembly.settings.cost import Cost
 from threefold.assembly.settings.crm import Crm
+from threefold.assembly.settings.desk import Desk
 from threefold.assembly.settings.drill import Drill
 from threefold.assembly.settings.failover import Failover
 from threefold.assembly.settings.files import FileSet, check_names, waiting_standbys
@@ -228,6 +229,7 @@ class CrmSettings(_File):
     model_config = SettingsConfigDict(extra="ignore")
 
     crm: Crm
+    desk: Desk = Desk()
     plan: PlanIfValid = None
     console: Console = Console()
 
@@ -259,6 +261,7 @@ class Settings(_File):
     calls: Calls = Calls()
     catch_up: CatchUp = CatchUp()
     crm: Crm | None = None
+    desk: Desk = Desk()
     source: Source | None = None
 
     @model_validator(mode="after")

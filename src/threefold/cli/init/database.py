@@ -65,7 +65,7 @@ _SYSTEM_EXISTS: Final = (
 def init_database(given: InitOptions, database: str, own_passphrase: str | None, unattended: Unattended) -> None:
     passphrase = checked_passphrase(own_passphrase)
     refuse_unless_new(given.folder)
-    _check_names(given)
+    check_names(given)
     folder, ports = given.folder.resolve(), store_ports(given.port)
     dialogue = dialogue_of_process()
     login = login_of(database, given.role or REPLICATION_USER, dialogue)
@@ -127,7 +127,8 @@ def _next_step(folder: Path, settings: Settings, server: ServerFacts) -> list[st
     return [f"Next:  {up}", "       Without --admin, it only shows what PostgreSQL needs."]
 
 
-def _check_names(given: InitOptions) -> None:
+def check_names(given: InitOptions) -> None:
+    """Check --name and --application. Raises BadInput."""
     if given.name is not None and not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,62}", given.name):
         raise BadInput(f"invalid --name: {given.name!r}", hint="use lower-case letters, digits and hyphens")
     if given.application is not None and given.application.lower() not in presets():

@@ -15,8 +15,9 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.keys import PASSPHRASE, opener_of_environment
 from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, credential_warnings, lacks_credentials
+from threefold.assembly.settings.desk import desk_url
 from threefold.assembly.settings.sections import Settings, load
-from threefold.assembly.settings.toml_tables import OFF, dotted
+from threefold.assembly.settings.toml_tables import OFF, Tables, dotted
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.restart import restart_lines
 from threefold.cli.init.secrets import SecretQuestions
@@ -48,6 +49,7 @@ from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.workflows.disaster.find_systems import NAME
 from threefold.workflows.disaster.lone_store import lone_store_refusal
 from threefold.workflows.disaster.recovery_sheet import later_commands, write_sheet
+from threefold.workflows.sheet.stores import disk_of
 
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
 _FOR_ALERTS = ("alert_phone", "alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
@@ -68,6 +70,7 @@ class Request:
     trust: bool
     port: int | None = None
     for_drill: bool = False
+    desk: str = ""  # the address of an emergency desk that the user vouches for
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,9 +110,9 @@ def init_from_stores(given: InitOptions) -> None:
         output.report({"credentials": names}, *lines)
         return
     refuse_unless_new(given.folder)
-    request = Request(
-        given.name, opener_from(given.passphrase_file, given.share_file), given.trust_settings, given.port
-    )
+    opener = opener_from(given.passphrase_file, given.share_file)
+    desk = desk_url(given.desk) if given.desk else ""
+    request = Request(given.name, opener, given.trust_settings, given.port, desk=desk)
     stores = given_stores(given.store or [], dialogue)
 
     async def work() -> Made:
@@ -160,7 +163,8 @@ async def make_folder(
         _refuse_unread(stores, members, reading)
     draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
     offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
-    accepted = _accepted(offered, request, dialogue, output)
+    accepted = _of_desk(offered, draft.tables, request.desk, output)
+    accepted += _accepted([each for each in offered if each not in accepted], request, dialogue, output)
     held = [each for each in draft.held if each not in accepted]
     return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary)
 
@@ -184,6 +188,17 @@ def _opener(request: Request, system: str) -> Opener:
             hint=f"add --passphrase-file FILE, set {PASSPHRASE}, or add --share-file FILE twice",
         )
     return opener
+
+
+def _of_desk(offered: Sequence[Held], tables: Tables, url: str, output: Output) -> list[Held]:
+    """Return the settings that connect to the emergency desk at ``url``, or serve it. Typing it is the consent."""
+    if not url:
+        return []
+    section, key = ("crm", "public_url") if tables.get("desk", {}).get("here") else ("desk", "url")
+    if str(tables.get(section, {}).get(key)).rstrip("/").lower() != url:
+        output.warn(escape(f"the stored settings name no desk at {url}; after `up`, run: threefold desk connect {url}"))
+        return []
+    return [each for each in offered if (section, key) in each.paths]
 
 
 def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, output: Output) -> list[Held]:
@@ -221,7 +236,8 @@ def _next_commands(made: Made, folder: str) -> list[str]:
     if not systemd_runs():
         commands = [each.removesuffix(" --service") for each in commands]
     if made.owns_primary:
-        lost = [each.name for each in made.members if not each.is_usable]
+        disks = [store.name for store in made.settings.store if disk_of(made.settings, store)]
+        lost = [each.name for each in made.members if not each.is_usable and each.name in disks]
         return [commands[0] + "".join(f" --new-store {name}" for name in lost)]
     if any(store.folder for store in made.settings.store):
         serve = (
@@ -305,7 +321,8 @@ def _summary(made: Made) -> Iterator[tuple[str, str]]:
         address = str(store.folder or " at ".join(filter(None, (store.url, store.endpoint))))
         address = "address unknown" if store.url.startswith(UNKNOWN_BUCKET) else address
         state = "" if member.answers else ": not read" if member.is_usable else ": no credentials"
-        yield f"store {store.name}", "no disk" if made.owns_primary and not member.is_usable else address + state
+        lacks_disk = made.owns_primary and not member.is_usable and disk_of(made.settings, store)
+        yield f"store {store.name}", "no disk" if lacks_disk else address + state
     if at_site := [store.name for store in settings.store if store.at_site]:
         yield "at the site", f"{together(at_site)}; if the database moves, correct at_site in each [[store]]"
     yield "needs", "; ".join(need.what for need in made.reading.facts.needs)

@@ -12,6 +12,7 @@ from threefold.cli.shared.options import (
 
 _EXISTING: Final = "For an existing database"
 _LOST: Final = "After the loss of the site"
+_DESK: Final = "For an emergency desk"
 _FAULTS: Final = "When the protection fails"
 
 
@@ -25,6 +26,8 @@ class InitOptions(Options, work="run:init"):
     A recovery passphrase is generated and shown once. To use your own, set --passphrase-file or THREEFOLD_PASSPHRASE.
 
     With --from-stores, it makes the folder of a lost site again, from two of its stores and its passphrase.
+
+    With --desk, it makes an emergency desk on a machine away from the site. That also takes --store and --name.
 
     [bold]Example:[/] threefold init dr --database postgresql://odoo@localhost/odoo
 
@@ -89,6 +92,33 @@ class InitOptions(Options, work="run:init"):
             metavar="NAME",
             rich_help_panel=_EXISTING,
         ),
+    ] = None
+    desk: Annotated[
+        str | None,
+        typer.Option(
+            help="The address at which employees and customers reach the desk. With --from-stores: keep the "
+            "connection to this desk.",
+            metavar="URL",
+            rich_help_panel=_DESK,
+        ),
+    ] = None
+    administrator: Annotated[
+        str | None,
+        typer.Option(help="Invite and alert this first administrator.", metavar="ADDR", rich_help_panel=_DESK),
+    ] = None
+    company: Annotated[
+        str | None, typer.Option(help="The company's name for customers.", metavar="NAME", rich_help_panel=_DESK)
+    ] = None
+    sender: Annotated[
+        str | None,
+        typer.Option(help="Send notices from this address, with --smtp-server.", metavar="ADDR", rich_help_panel=_DESK),
+    ] = None
+    tls_certificate: Annotated[
+        Path | None,
+        typer.Option(help="The desk's certificate. Default: a proxy has it.", metavar="FILE", rich_help_panel=_DESK),
+    ] = None
+    tls_key: Annotated[
+        Path | None, typer.Option(help="The certificate's private key.", metavar="FILE", rich_help_panel=_DESK)
     ] = None
     from_stores: Annotated[
         bool,

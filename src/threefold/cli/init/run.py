@@ -19,8 +19,11 @@ from threefold.setup.create import checked_passphrase, create_home, ports_with, 
 from threefold.setup.unattended import Unattended, completed, from_options
 from threefold.workflows.disaster.recovery_sheet import facts_of_new_database, write_sheet
 
+_OF_NEW_DESK = ("administrator", "company", "sender", "tls_certificate", "tls_key")
+
 
 def init(given: InitOptions) -> None:
+    _check_desk_options(given)
     if given.from_stores:
         from threefold.cli.init.from_stores import init_from_stores  # noqa: PLC0415 - only with --from-stores
 
@@ -32,7 +35,13 @@ def init(given: InitOptions) -> None:
     own = new_passphrase_from(file, output.warn) if file else passphrase_of_environment()
     passphrase = own.text if own else os.environ.get("THREEFOLD_PASSPHRASE")  # an empty one is refused
     alerts = given.alert_webhook, given.alert_email or (), given.smtp_server, given.smtp_user
-    unattended = from_options(Unattended(given.max_wait, *alerts, heartbeat=given.heartbeat, phone=given.alert_phone))
+    unattended = Unattended(given.max_wait, *alerts, heartbeat=given.heartbeat, phone=given.alert_phone)
+    if given.desk is not None:
+        from threefold.cli.init.desk import init_desk  # noqa: PLC0415 - only with --desk
+
+        init_desk(given, given.desk, passphrase, unattended)
+        return
+    unattended = from_options(unattended)
     if given.database is not None:
         from threefold.cli.init.database import init_database  # noqa: PLC0415 - only with --database
 
@@ -86,3 +95,10 @@ def init(given: InitOptions) -> None:
         ]
     human += [f"Next:  threefold up {escape(shlex.quote(str(given.folder)))}"]
     output.report(facts, *human)
+
+
+def _check_desk_options(given: InitOptions) -> None:
+    is_new_desk = given.desk is not None and not given.from_stores
+    for name in () if is_new_desk else _OF_NEW_DESK:
+        if getattr(given, name):
+            raise BadInput(f"--{name.replace('_', '-')} is for a new emergency desk", hint="add --desk URL, or omit it")

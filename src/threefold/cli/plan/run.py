@@ -21,7 +21,7 @@ from threefold.kernel.words import size
 from threefold.operations.offsite_plan import copies, documents
 from threefold.operations.offsite_plan.copies import PlanCopy
 from threefold.operations.offsite_plan.mirror import outdated_error
-from threefold.operations.offsite_plan.overview import NEEDS_CRM, Measured, Overview
+from threefold.operations.offsite_plan.overview import Measured, Overview, way_to_plan
 from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
 from threefold.ui.printing.document import Document
 from threefold.workflows.offsite_plan import link_of, open_crm, site_of
@@ -60,7 +60,9 @@ async def pdf(given: PdfOptions) -> None:
 
 
 async def list_copies(given: ListOptions) -> None:
-    found = await _copies(given)
+    async with _parts(given) as parts:
+        found = await _copies(given, parts)
+    settings = parts.settings
     rows, facts = table("copy", "saved", "version"), []
     for each in found:
         version, changed = each.plan["version"], each.plan["changed_since_approval"]
@@ -69,9 +71,8 @@ async def list_copies(given: ListOptions) -> None:
         facts.append(
             {"name": each.name, "saved_at": each.saved_at, "version": version, "changed_since_approval": changed}
         )
-    given.output.result(
-        {"copies": facts}, rows if found else "The stores have no plan. To save it: threefold plan save"
-    )
+    hint = "To save it: threefold plan save" if settings.crm else f"To have one, {way_to_plan(settings.desk.url)}"
+    given.output.result({"copies": facts}, rows if found else f"The stores have no plan. {escape(hint)}")
 
 
 async def save(given: SaveOptions) -> None:
@@ -118,14 +119,13 @@ async def _read(given: ShowOptions | PdfOptions) -> tuple[Overview, PlanCopy | N
         return site.overview(), site.plan.current, measured
 
 
-async def _copies(given: KeyOptions) -> list[PlanCopy]:
-    async with _parts(given) as parts:
-        stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
-        with suppress(Damaged):
-            await stored.load()
-        names = [*copies.series(stored.names, copies.APPROVED), *copies.series(stored.names, copies.CURRENT)]
-        found = await asyncio.gather(*(_copy_or_warning(given, stored, name) for name in names))
-        return [each for each in found if each is not None]
+async def _copies(given: KeyOptions, parts: Components) -> list[PlanCopy]:
+    stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
+    with suppress(Damaged):
+        await stored.load()
+    names = [*copies.series(stored.names, copies.APPROVED), *copies.series(stored.names, copies.CURRENT)]
+    found = await asyncio.gather(*(_copy_or_warning(given, stored, name) for name in names))
+    return [each for each in found if each is not None]
 
 
 async def _copy_or_warning(given: KeyOptions, stored: StoredPlan, name: str) -> PlanCopy | None:
@@ -142,7 +142,7 @@ async def _save(given: SaveOptions) -> tuple[Saved, StoredPlan]:
     async with _parts(given) as parts, open_crm(parts) as crm:
         if crm is None:
             required_crm("`threefold plan save`")
-            raise BadInput("the settings name no CRM", hint=NEEDS_CRM)
+            raise BadInput("the settings name no CRM", hint=way_to_plan(parts.settings.desk.url))
         stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
         for attempt in range(1, _SAVE_ATTEMPTS + 1):
             try:

@@ -10,7 +10,7 @@ from threefold.cli.plan.options import ServeOptions
 from threefold.cli.shared.common import ask_opener, execute, settings_for_disaster
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.running_plan import RunningPlan
-from threefold.operations.offsite_plan.overview import NEEDS_CRM
+from threefold.operations.offsite_plan.overview import way_to_plan
 from threefold.service.notify import notify_ready
 from threefold.ui.web import server
 
@@ -25,7 +25,7 @@ async def _serve(given: ServeOptions) -> None:
     own = settings.plan
     certificate = certificate_of(own, settings.folder)
     if settings.crm is None:
-        given.output.warn(f"only incidents and calls are served; for the plan, {NEEDS_CRM}")
+        given.output.warn(f"only incidents and calls are served; {way_to_plan(settings.desk.url)}")
     async with AsyncExitStack() as stack:
         listener = stack.enter_context(listener_of(own, given.listen or own.listen))
         running = RunningPlan(given.config, settings, given.opener, cache(ask_opener))

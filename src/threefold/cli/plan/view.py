@@ -12,7 +12,7 @@ from rich.text import Text
 from threefold.operations.offsite_plan import documents
 from threefold.operations.offsite_plan.call_rules import CENTRES
 from threefold.operations.offsite_plan.copies import PlanCopy
-from threefold.operations.offsite_plan.overview import NEEDS_CRM, Measured, Overview, ago
+from threefold.operations.offsite_plan.overview import Measured, Overview, ago
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Table
 
 _WIDTH: Final = 79
@@ -26,7 +26,7 @@ def plan(overview: Overview, copy: PlanCopy, measured: Measured) -> list[Text]:
 
 
 def without_plan(overview: Overview) -> list[Text]:
-    hint = "" if overview.has_crm else f" To have one, {NEEDS_CRM}."
+    hint = "" if overview.has_crm else f" To have one, {overview.hint_without_plan}."
     return [paragraph(f"The stores have no plan.{hint}"), *_incidents(overview)]
 
 

@@ -33,6 +33,7 @@ from threefold.engine.protect.agent_process import AgentProgram, keep_agent
 from threefold.engine.protect.background import StartTask, background_tasks
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.run import protect as protect_until
+from threefold.engine.protect.snapshot_process import run_at_low_priority
 from threefold.engine.protect.stream import Durability
 from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
@@ -43,7 +44,9 @@ from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
 from threefold.setup.known_systems import note_in_use
 from threefold.storage.quorum.membership import StoreReplacedError
+from threefold.workflows.checks.settings_file import SettingsFile
 from threefold.workflows.serving.database_healer import DatabaseHealer
+from threefold.workflows.serving.desk_feeder import DeskFeeder
 from threefold.workflows.serving.guard_upkeep import GuardUpkeep
 from threefold.workflows.serving.last_alert import LastAlert
 from threefold.workflows.serving.leader_checks import leader_checks
@@ -91,6 +94,12 @@ def _snapshot_tasks(parts: Components, feed: LeaderFeed, config: Path, turn: asy
     if (limit_s := parts.settings.snapshot.max_replay_s) is not None:
         tasks["the bound on the log"] = LogBound(limit_s, feed, access, turn, parts.clock, log_event).run
     return tasks
+
+
+def _desk_feeder(parts: Components, feed: LeaderFeed, config: Path) -> DeskFeeder:
+    command = python_command("threefold", "desk", "feed", "--config", str(config.resolve()), "--json", "--quiet")
+    file = SettingsFile(config, parts.settings, lambda _: None)
+    return DeskFeeder(file, feed, partial(run_at_low_priority, command), parts.clock)
 
 
 def _deployment(
@@ -150,6 +159,7 @@ async def _protect(
                     )
                     tasks["the guard's records"] = guard.run
                     tasks["the stored settings"] = SettingsKeeper(parts, feed, config).run
+                    tasks["the emergency desk"] = _desk_feeder(parts, feed, config).run
                     tasks |= _snapshot_tasks(parts, feed, config, snapshot_turn)
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)

@@ -19,6 +19,7 @@ from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.cli.shared.output import Output
 from threefold.cli.up.console import UpConsole
+from threefold.cli.up.desk import desk_lines, invite_administrator
 from threefold.cli.up.foreground import renew_sheet
 from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.report import measure, state_lines
@@ -60,8 +61,9 @@ class OwnPrimary:
     def reports(self) -> RestartCallbacks:
         return RestartCallbacks(self.output.warn, self.output.note)
 
-    def announce_stores(self, stack: Stack) -> None:  # noqa: ARG002 - this folder always has three
-        self.output.detail("starting three storage servers")
+    def announce_stores(self, stack: Stack) -> None:
+        if count := len(stack.home.local_stores):
+            self.output.detail(f"starting {'three' if count == 3 else 'the local'} storage servers")
 
     async def reach(self, stack: Stack) -> None:
         await stack.recover_primary(self.recover, self._note_of_recovery)
@@ -179,6 +181,10 @@ async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
     home = stack.home
     if not runs_crm(home.settings):
         return {}
+    if home.settings.desk.here:
+        output.note("starting the emergency desk")
+        await stack.start_crm()
+        return await invite_administrator(stack, output)
     if await asyncio.to_thread(stack.primary.crm_is_empty):
         output.note("creating the CRM's tables and a sample company")
         people = await stack.run("crm sample")
@@ -203,6 +209,8 @@ def _crm_lines(home: Home, people: dict[str, Any]) -> list[str]:
     crm = home.settings.crm
     if crm is None or not runs_crm(home.settings):
         return []
+    if home.settings.desk.here:
+        return desk_lines(home, crm.public_url, people)
     links = people.get("links", {})
     if not links:
         invite = f"threefold crm invite YOUR@ADDRESS --again --config {quoted(home.config)}"

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from threefold.engine.protect.snapshot_process import run_snapshot, snapshot_is_running
+from threefold.engine.protect.snapshot_process import run_at_low_priority, snapshot_is_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
@@ -101,7 +101,7 @@ class PartSnapshot:
                     await self._clock.sleep(_POLL_S)
                     continue
                 self._report("taking the snapshot that the new part of the log needs", part=part)
-                reason = await run_snapshot(self._command)
+                reason = await run_at_low_priority(self._command)
             except ThreefoldError as error:
                 reason = str(error)
             if not reason:

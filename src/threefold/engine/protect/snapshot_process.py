@@ -32,8 +32,8 @@ async def snapshot_is_running(dsn: str) -> bool:
     return False
 
 
-async def run_snapshot(command: Sequence[str]) -> str:
-    """Run the snapshot command at low priority, and return why it failed, or "" if it succeeded.
+async def run_at_low_priority(command: Sequence[str]) -> str:
+    """Run a command with --json at low priority, and return why it failed, or "" if it succeeded.
 
     Cancelling the call ends the child process.
     """

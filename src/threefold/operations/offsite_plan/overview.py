@@ -14,9 +14,18 @@ from threefold.operations.calls.switch_record import CallRecord, Centre, wanted_
 from threefold.operations.offsite_plan.copies import Json, PlanCopy
 from threefold.operations.offsite_plan.timeline import Incident
 
-NEEDS_CRM = "add the section [crm] with dsn and password to the settings: the plan is written in the CRM, under Plan"
 _INCIDENTS_IN_HINT = 5
 NEEDS_SAVING = "run `threefold plan serve` or `threefold plan save` while the CRM's database answers"
+
+
+def way_to_plan(desk_url: str | None) -> str:
+    """Say where a system without the included CRM has its plan, or how it gets one."""
+    if desk_url:
+        return f"open {desk_url}/plan: the emergency desk has the plan and the incidents"
+    return (
+        "write the plan at an emergency desk, which `threefold init desk --desk URL` sets up on another machine: "
+        "docs/howto/emergency-desk.md"
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +59,12 @@ class Overview:
     confirmed_at: datetime | None
     crm_problem: str
     store_problem: str
+    desk_url: str | None = None
+
+    @property
+    def hint_without_plan(self) -> str:
+        """Say what to do if the stores have no plan."""
+        return NEEDS_SAVING if self.has_crm else way_to_plan(self.desk_url)
 
     @property
     def plan(self) -> Json:
@@ -64,7 +79,7 @@ class Overview:
     def copy(self, *, approved: bool = False) -> PlanCopy:
         """The shown copy, or the last approved one. Raises NotFound."""
         if self.shown is None:
-            raise NotFound("the stores have no plan", hint=NEEDS_SAVING if self.has_crm else NEEDS_CRM)
+            raise NotFound("the stores have no plan", hint=self.hint_without_plan)
         if not approved:
             return self.shown
         if self.approved is None:

@@ -49,7 +49,8 @@ class SiteDeps:
     has_crm: bool = False
     crm: CrmSource | None = None
     calls: CallSwitch | None = None
-    before_saving: Callable[[], Awaitable[None]] | None = None  # raises an error if the CRM is not production's
+    before_saving: Callable[[], Awaitable[object]] | None = None  # raises an error if the CRM is not production's
+    desk_url: str | None = None
 
 
 class PlanSite:
@@ -96,6 +97,7 @@ class PlanSite:
             stores=tuple(self.deps.stores),
             answering=self.answering,
             has_crm=self.deps.has_crm,
+            desk_url=self.deps.desk_url,
             mirrors=self.deps.crm is not None,
             confirmed_at=self.confirmed_at,
             crm_problem=self.crm_problem,

@@ -15,6 +15,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from pydantic import ValidationError
 
 from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET
+from threefold.assembly.settings.desk import KEY_FILE
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.store import SECRET_FILES, Store
@@ -58,24 +59,34 @@ def draft_of(
 ) -> Draft:
     """Decide the folder's content. ``served``: disks keep the ports at which they are served now. Raises BadInput."""
     stored = reading.settings
-    own = {name: value for name, value in stored.own_secrets.items() if name in OWN_SECRETS}
+    own = {name: value for name, value in stored.own_secrets.items() if name in {*OWN_SECRETS, KEY_FILE}}
     files = {_PASSWORD: secrets.token_urlsafe(24)} | {f"secrets/{name}": value for name, value in own.items()}
     files["keys/master.key"] = keyfile.encode(reading.keyring).strip()
     if stored.superuser not in {"", SUPERUSER}:
         files[SUPERUSER_FILE] = stored.superuser
     disks = [each for each in members if each.is_usable and each.given and each.given.store.folder]
-    owns_primary = bool(own) and len(disks) == sum(each.is_usable for each in members) >= QUORUM
+    is_desk = stored.tables.get("desk", {}).get("here") is True
+    has_only_disks = len(disks) == sum(each.is_usable for each in members) >= QUORUM
+    owns_primary = OWN_SECRETS[0] in own and (has_only_disks or is_desk)
+    if owns_primary:  # `up --new-store` creates a lost one
+        disks += [each for each in members if not each.is_usable and (not is_desk or _was_disk(each))]
     rest = copy.deepcopy({name: each for name, each in stored.tables.items() if name not in {"keys", "store"}})
     tables = {"system": {}, "keys": {"master": "file:keys/master.key"}, "store": []} | rest
     _describe_system(tables, reading, owns_primary=owns_primary)
+    if KEY_FILE in own and "desk" in tables:
+        tables["desk"]["key"] = f"file:secrets/{KEY_FILE}"
     ports = iter(store_ports(port) * 2 if disks and not served else ())
     for member in members:
-        if owns_primary or member in disks:
+        if member in disks:
             tables["store"].append(_disk_table(member, next(ports, 0), files))
         else:
             tables["store"].append(store_table(member, stored.certificates, files))
     held = review(tables, folder, own)
     return Draft(tables, [*held, *_invalid_sections(tables, held)], files, owns_primary)
+
+
+def _was_disk(member: Member) -> bool:
+    return bool(member.table.get("provider") == f"own-{member.name}")
 
 
 def _describe_system(tables: Tables, reading: Reading, *, owns_primary: bool) -> None:

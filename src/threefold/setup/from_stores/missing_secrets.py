@@ -38,6 +38,7 @@ _TITLES: Final = {
     "alerts.smtp_ca_file": "the mail server's certificates",
     "records.password": "the password of the database role for undo",
     "crm.password": "the password of the CRM's database role",
+    "desk.key": "the emergency desk's key",
     "source.password": "the managed database's password",
     "source.copy_password": "the password of the copy's superuser",
 }

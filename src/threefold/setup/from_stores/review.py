@@ -46,7 +46,8 @@ HARMLESS: Final = {
     "drill.plan": "name scenario rto rpo version approved_by participants database user timeout owner resolve_days",
     "plan": "",
     "console": "",
-    "crm": "site connections",
+    "crm": "site connections share_database",
+    "desk": "here administrator silence every database",
 }
 # By table: groups of keys that are switched off together, and why.
 GROUPS: Final = {
@@ -65,6 +66,7 @@ GROUPS: Final = {
     "drill.plan": {"command command_ports isolate_command": _RUNS, "url port": _SENDS},
     "plan": {_WEB: _LISTENS},
     "console": {_WEB: _LISTENS, "folder": _OLD_PLACE},
+    "desk": {"url key ca_file customers orders": _SENDS, "tls_certificate tls_key": _LISTENS},
     "crm": {
         "dsn password": _SENDS,
         "listen public_url trust_proxy": _LISTENS,

@@ -19,11 +19,11 @@ from threefold.setup.init_database.stores import Bucket, Disk
 from threefold.setup.unattended import Unattended
 
 _PASSWORD: Final = "secrets/threefold.password"  # noqa: S105 - a file's name
-_HEAD: Final = """\
+HEAD: Final = """\
 # Threefold: what is protected, in which stores, and with which key.
 # Every key is described in docs/reference/configuration.md.
 """
-_KEYS: Final = {"master": "file:keys/master.key", "wrapped": "file:keys/master.wrapped"}
+KEYS: Final = {"master": "file:keys/master.key", "wrapped": "file:keys/master.wrapped"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,20 +49,33 @@ def creating_folder(folder: Path, choices: Choices, passphrase: str) -> Iterator
             write_secret(draft / _PASSWORD, choices.login.password)
         for name, secret in choices.unattended.secrets().items():
             write_secret(draft / "secrets" / name, secret)
-        for each in choices.stores:
-            if isinstance(each, Bucket):
-                for name, secret in each.secrets.items():
-                    write_secret(draft / "secrets" / name, secret)
-                continue
-            if each.folder is not None:
-                disks.enter_context(_store_folder(each.folder))
-                (draft / "storage" / each.name).symlink_to(each.folder)
-            try:
-                create_store(draft, each.name)
-            except OSError as error:
-                raise _unwritable(each.folder or folder, error) from None
+        create_stores(draft, choices.stores, disks, folder)
         (draft / "threefold.toml").write_text(_settings(choices), encoding="utf-8")
         yield load(draft / "threefold.toml")
+
+
+def create_stores(draft: Path, stores: Sequence[Bucket | Disk], disks: ExitStack, folder: Path) -> None:
+    """Write the stores' keys into the draft of ``folder``, and create the local ones. A failure empties ``disks``."""
+    for each in stores:
+        if isinstance(each, Bucket):
+            for name, secret in each.secrets.items():
+                write_secret(draft / "secrets" / name, secret)
+            continue
+        if each.folder is not None:
+            disks.enter_context(_store_folder(each.folder))
+            (draft / "storage" / each.name).symlink_to(each.folder)
+        try:
+            create_store(draft, each.name)
+        except OSError as error:
+            raise _unwritable(each.folder or folder, error) from None
+
+
+def store_tables(stores: Sequence[Bucket | Disk], ports: Sequence[int]) -> list[dict[str, object]]:
+    """Return the [[store]] tables. ``ports`` has one for each store, which only a `Disk` uses."""
+    return [
+        each.store.model_dump(exclude_defaults=True) if isinstance(each, Bucket) else _own(each, port)
+        for each, port in zip(stores, ports, strict=True)
+    ]
 
 
 @contextmanager
@@ -91,10 +104,8 @@ def _settings(choices: Choices) -> str:
     password = {} if login.password is None else {"password": f"file:{_PASSWORD}"}
     system = _table("[system]", {"name": choices.name, "dsn": login.dsn, **password}) + choices.unattended.system_line()
     system += "log_between_copies = false  # keep a week of log, and older copies as single moments\n"
-    tables = [_HEAD, system, _table("[keys]", _KEYS) + choices.unattended.alerts_table()]
-    for each, port in zip(choices.stores, choices.ports, strict=True):
-        values = each.store.model_dump(exclude_defaults=True) if isinstance(each, Bucket) else _own(each, port)
-        tables.append(_table("[[store]]", values))
+    tables = [HEAD, system, _table("[keys]", KEYS) + choices.unattended.alerts_table()]
+    tables += [_table("[[store]]", values) for values in store_tables(choices.stores, choices.ports)]
     for part in sorted(choices.parts, key=lambda each: each.path is None):
         if part.path is not None:
             example = ["So that drills check the files, adapt these lines:", *part.example] if part.example else []

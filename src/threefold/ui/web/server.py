@@ -117,10 +117,20 @@ class _Server(uvicorn.Server):
         )
         self.server_state: Traffic = Traffic()
         self._serving = serving
+        self._renewing: _Serving = nullcontext
         self._has_own_signals = False
 
+    def use_tls(self, files: tuple[Path, Path] | None) -> None:
+        """Serve TLS if a certificate and its key are given, and take a renewed one without a restart."""
+        if files is None:
+            return
+        certificate = _load_certificate(files)
+        self._renewing = partial(_watching, certificate)
+        self.config.load()  # it sets `ssl`; older versions of uvicorn have no option for a context
+        self.config.ssl = certificate.context
+
     async def main_loop(self) -> None:
-        async with self._serving():
+        async with self._renewing(), self._serving():
             await super().main_loop()
 
     def return_on_signals(self) -> None:
@@ -140,7 +150,9 @@ class _Server(uvicorn.Server):
         self.should_exit = self.server_state.is_stopping = True
 
 
-def run_public(app: ASGIApp, address: str, serving: _Serving, name: str) -> None:
+def run_public(
+    app: ASGIApp, address: str, serving: _Serving, name: str, certificate: tuple[Path, Path] | None = None
+) -> None:
     """Run the application with its lifespan, in a new event loop. Raises Refused if it cannot start.
 
     A signal lets the running requests finish, and then ends the process. ``name``: the application's, for the error.
@@ -155,6 +167,7 @@ def run_public(app: ASGIApp, address: str, serving: _Serving, name: str) -> None
         timeout_keep_alive=_PUBLIC_KEEP_ALIVE_S,
         timeout_graceful_shutdown=_PUBLIC_SHUTDOWN_TIMEOUT_S,
     )
+    server.use_tls(certificate)
     try:
         server.run()
     except SystemExit:  # uvicorn exits if it cannot start, and logs the reason
@@ -200,22 +213,15 @@ async def serve_until_cancelled(app: ASGIApp, listener: socket.socket, certifica
 
 
 def _plain_server(app: ASGIApp, files: tuple[Path, Path] | None) -> _Server:
-    """Build an HTTP server for ``app``, without WebSockets and lifespan events.
-
-    With ``files``, it serves TLS, and takes a renewed certificate without a restart.
-    """
-    certificate = _load_certificate(files) if files else None
+    """Build an HTTP server for ``app``, without WebSockets and lifespan events. With ``files``, it serves TLS."""
     server = _Server(
         app,
-        partial(_watching, certificate) if certificate else nullcontext,
         ws="none",
         lifespan="off",
         log_level="warning",
         timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
     )
-    if certificate:
-        server.config.load()  # it sets `ssl`; older versions of uvicorn have no option for a context
-        server.config.ssl = certificate.context
+    server.use_tls(files)
     return server
 
 

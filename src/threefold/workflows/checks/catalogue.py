@@ -21,6 +21,7 @@ from threefold.workflows.checks import (
     clock,
     conditional_create,
     coverage,
+    desk,
     disks,
     expiry,
     integrity,
@@ -209,6 +210,14 @@ def _of_alerts(context: Context) -> list[Check]:
             every_s=12 * _at_most(5 * _MINUTE_S, context),
             first_after_s=_MINUTE_S,
             of_leader=True,
+        ),
+        Check(
+            "desk",
+            "the emergency desk hears from its site",
+            partial(desk.check_desk, context),
+            desk.KINDS,
+            every_s=_at_most(_LOCAL_S if context.settings.desk.here else _MINUTE_S, context),
+            in_status=InStatus.ALWAYS if context.settings.desk.here else InStatus.TO_CONFIRM,
         ),
     ]
 

@@ -91,6 +91,7 @@ def sheet_of(settings: Settings, facts: ServerFacts, now: datetime) -> Sheet:
         has_locks=bool(settings.locked_stores),
         postgresql=facts.major or None,
         release=release_steps(settings, facts),
+        desk=settings.desk.url or "",
     )
 
 
@@ -110,6 +111,8 @@ def _first_command(settings: Settings) -> str:
             file = f"/{file}"
             volumes.append(f'--volume "$PWD{file}:{file}"')
         options.append(f"--store {shlex.quote(argument_of(settings, store, file))}")
+    if desk := settings.crm.public_url if settings.desk.here and settings.crm else settings.desk.url:
+        options.append(f"--desk {shlex.quote(desk)}")
     if not in_image():
         return f"threefold init dr {_CONTINUED.join(options)}"
     return _CONTINUED.join(
@@ -119,7 +122,8 @@ def _first_command(settings: Settings) -> str:
 
 def later_commands(settings: Settings, folder: str, facts: ServerFacts, *options: str) -> list[str]:
     """The commands that follow `init --from-stores` for this folder. ``options``: further ones of `recover`."""
-    if runs_own_database(settings) and all(disk_of(settings, each) for each in settings.store):
+    has_only_disks = all(disk_of(settings, each) for each in settings.store)
+    if runs_own_database(settings) and (has_only_disks or settings.desk.here):
         return [shlex.join(["threefold", "up", folder, "--recover"])]
     if in_image():
         recover = ["recover", "--into", facts.folder_in_container, "--production", "--for-other-machine", *options]

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, active_site_reader
-from threefold.engine.protect.snapshot_process import run_snapshot, snapshot_is_running
+from threefold.engine.protect.snapshot_process import run_at_low_priority, snapshot_is_running
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.memory import room_in_limits
 from threefold.kernel.snapshot_memory import USUAL_BYTES
@@ -51,4 +51,4 @@ class SnapshotAccess:
         needed = min(self.parts.settings.snapshot.max_memory or _UNLIMITED_BYTES, _MAX_NEEDED_BYTES)
         if (room := room_in_limits()) < needed:
             return f"it needs {size(needed)} of memory, and the server's limit leaves {size(room)}"
-        return await run_snapshot(self.command)
+        return await run_at_low_priority(self.command)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, primary_of
+from threefold.assembly.settings.desk import KEY_FILE
 from threefold.assembly.settings.sections import Settings, load_tables
 from threefold.assembly.settings.storable import secrets_of, storable_tables
 from threefold.engine.health.leader_feed import LeaderFeed
@@ -140,11 +141,18 @@ class SettingsKeeper:
 
 
 def _own_secrets(settings: Settings, access_keys: set[str]) -> dict[str, str]:
-    """Read the passwords of a database that `threefold up` runs. No administrator could set new ones."""
+    """Read the secrets that the stores keep.
+
+    No administrator could set new passwords for a database that `threefold up` runs. With the emergency desk's key, a
+    recovered site reports to the desk from its first moment.
+    """
     found = {}
     for name in OWN_SECRETS if settings.system.data_dir == Path("primary") else ():
         with suppress(ThreefoldError):
             found[name] = settings.secret(f"file:secrets/{name}")
     if OWN_SECRETS[0] not in found:
-        return {}
+        found = {}
+    if settings.desk.key:
+        with suppress(ThreefoldError):
+            found[KEY_FILE] = settings.secret(settings.desk.key)
     return {name: value for name, value in found.items() if not any(key in value for key in access_keys)}

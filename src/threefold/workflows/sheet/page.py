@@ -82,7 +82,7 @@ class Sheet:
     """The contents of a system's recovery sheet.
 
     ``files`` holds the name and the path of each set. ``postgresql`` is the major version, if it is known. ``release``
-    has the steps that free waiting commits without Threefold.
+    has the steps that free waiting commits without Threefold. ``desk`` is the address of the emergency desk.
     """
 
     system: str
@@ -94,6 +94,7 @@ class Sheet:
     has_locks: bool = False
     postgresql: int | None = None
     release: tuple[Step, ...] = ()
+    desk: str = ""
 
 
 def title_of(system: str) -> str:
@@ -103,6 +104,7 @@ def title_of(system: str) -> str:
 def to_html(sheet: Sheet) -> str:
     title, has_disks = title_of(sheet.system), not all(store.has_key for store in sheet.stores)
     remarks = _disks_step(sheet) + (_AFTER_ATTACK if sheet.has_locks else "")
+    omit = ", and without <code>--desk</code>" if "--desk " in sheet.commands[0] else ""
     return f"""<!doctype html>
 <html lang="en">
 <head>
@@ -116,7 +118,7 @@ def to_html(sheet: Sheet) -> str:
 <header><h1>{title}</h1>
 <p>Threefold protects {_contents(sheet)} Print this sheet, and keep it away from the site. It has no secret.
 Written on {sheet.date}.</p></header>
-{"" if sheet.postgresql else _INCOMPLETE}<h2>1. Fetch the passphrase and the keys of two stores</h2>
+{"" if sheet.postgresql else _INCOMPLETE}{_desk(sheet)}<h2>1. Fetch the passphrase and the keys of two stores</h2>
 <table>
 <tr><th>What</th><th>Where it is kept, and who has it</th></tr>
 <tr><td><b>The recovery passphrase</b><br><small>or two shares, if you have any</small></td><td class="blank"></td></tr>
@@ -130,7 +132,7 @@ Written on {sheet.date}.</p></header>
 <p>A command that fails says what to do, and can be repeated.
 If the first command prints other steps, follow those.{remarks}</p>
 <h2>To rehearse</h2>
-<p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder. It recovers an
+<p>Type the first command with <code>drill run</code> instead of <code>init</code> and its folder{omit}. It recovers an
 isolated copy from this sheet alone, and leaves production as it is.{_DISK_IN_USE if has_disks else ""}</p>
 <section><h2>If the application hangs, and Threefold does not start</h2>
 <ol>
@@ -145,6 +147,15 @@ def _contents(sheet: Sheet) -> str:
     files = ", ".join(f"{escape(name)} (<code>{escape(path)}</code>)" for name, path in sheet.files)
     server = f"this server of PostgreSQL {sheet.postgresql}" if sheet.postgresql else "this PostgreSQL server"
     return f"{server} and the files of {files}." if files else f"{server}."
+
+
+def _desk(sheet: Sheet) -> str:
+    if not sheet.desk:
+        return ""
+    return (
+        f"<p><b>The emergency desk is at {escape(sheet.desk)}</b> and works without the site. Before the recovery, "
+        "have a colleague open an incident there, move the calls and tell the customers.</p>\n"
+    )
 
 
 def _store(store: SheetStore) -> str:

@@ -27,6 +27,7 @@ from threefold.workflows.sheet.stores import argument_of, certificates_of, check
 Essentials = Mapping[str, str]  # by the words for the fact, which are stored; an unknown fact is absent
 
 _VERSION: Final = "PostgreSQL's version"
+_DESK: Final = "the emergency desk"
 _AUTHORITY: Final = "the certificate authority of {}"
 _READABLE_BY_ALL: Final = 0o644
 
@@ -45,6 +46,7 @@ def essentials_of(settings: Settings, facts: ServerFacts) -> Essentials:
         "the database's port": port_of(settings),
         "the list of stores": ", ".join(sorted(each.name for each in stores)),
         "the protected folders": ", ".join(sorted(path for _, path in file_sets(settings))),
+        _DESK: settings.desk.url or "",
     }
     for store in stores:
         found.update(_of_store(settings, store))
@@ -74,7 +76,7 @@ def _of_server(settings: Settings, facts: ServerFacts) -> Iterator[tuple[str, st
 
 def changes(printed: Essentials, now: Essentials) -> list[str]:
     """Name the facts that the printed sheet has wrong. A fact that is unknown now counts as unchanged."""
-    printed = {_VERSION: "", **printed}  # a sheet is incomplete without it
+    printed = {_VERSION: "", _DESK: "", **printed}  # a sheet is incomplete without them
     return [name for name, value in now.items() if printed.get(name, value) != value]
 
 

@@ -1,4 +1,4 @@
-"""Finds what would report the loss of this machine: a heartbeat's monitor, or a sentinel, on another one."""
+"""Finds what would report the loss of this machine: a heartbeat's monitor, a sentinel or a desk, on another one."""
 
 from __future__ import annotations
 
@@ -35,6 +35,12 @@ def has_outside_heartbeat(settings: Settings) -> bool | None:
     except ThreefoldError:
         return None
     return url is not None and not _is_this_machine((urlsplit(url).hostname or "").rstrip("."))
+
+
+def has_outside_desk(settings: Settings) -> bool:
+    """Decide whether an emergency desk is connected that is not known to be on this machine."""
+    url = settings.desk.url
+    return url is not None and not _is_this_machine(urlsplit(url).hostname or "")
 
 
 def _is_this_machine(host: str) -> bool:

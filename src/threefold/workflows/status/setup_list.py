@@ -26,7 +26,7 @@ from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.stores.address import is_loopback
 from threefold.workflows.boot_units import enabled_units, has_systemd, service_restart
 from threefold.workflows.checks.site_stores import site_finding, stores_at_site
-from threefold.workflows.status.outside_watch import has_outside_heartbeat
+from threefold.workflows.status.outside_watch import has_outside_desk, has_outside_heartbeat
 
 _THIS_MACHINE: Final = "this machine"
 
@@ -65,11 +65,14 @@ class Host:
     has_outside_heartbeat: bool | None = False
     watchers: tuple[str, ...] | None = ()
     restart: str = ""  # the command that restarts the services
+    has_desk: bool = False  # an emergency desk on another machine hears from this site
+    is_desk: bool = False
 
 
 def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path | None = None) -> list[SetupItem]:
     """Return the entries, without asking a store. ``config``: the settings file, by default the folder's own."""
     leader = status.leader.host if status and status.leader else ""
+    faults = reported(status.leader.checks) if status and status.leader else ()
     host = Host(
         enabled=frozenset(enabled_units(settings)),
         has_systemd=has_systemd(),
@@ -78,12 +81,13 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
         has_outside_heartbeat=has_outside_heartbeat(settings),
         watchers=_watchers(status, leader or socket.gethostname()) if status else None,
         restart=service_restart(settings),
+        has_desk=has_outside_desk(settings) and all(each.id != "desk-away" for each in faults),
+        is_desk=settings.desk.here,
     )
     drills = status.drills.history if status and status.drills else None
     silent = [store.name for store in status.stores if not store.answers] if status else []
     config = config or settings.folder / "threefold.toml"
     items = decide(settings, config, host, receivers_of(settings), drills, silent=silent)
-    faults = reported(status.leader.checks) if status and status.leader else ()
     return [as_running(each, faults, host, config) for each in items]
 
 
@@ -166,6 +170,10 @@ def _watch(host: Host, receivers: Sequence[str], option: str) -> SetupItem:
     done: bool | None = True
     if host.has_outside_heartbeat:
         text = "A heartbeat is set: its monitor reports when the calls end."
+    elif host.has_desk:
+        text = "The emergency desk reports when this site is silent."
+    elif host.is_desk:
+        text = "A site that is connected reports when this desk does not answer."
     elif host.has_outside_heartbeat is None and not watchers:
         done, text = None, f"The heartbeat's URL cannot be read, so the loss of {machine} may tell nobody."
     elif watchers is None:

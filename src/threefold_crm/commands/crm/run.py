@@ -12,6 +12,7 @@ from pathlib import Path
 
 from threefold.assembly import telemetry
 from threefold.assembly.bootstrap import components, keys
+from threefold.assembly.bootstrap.web import certificate_of
 from threefold.assembly.settings.sections import CrmSettings, load, load_crm
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
@@ -83,7 +84,7 @@ def serve(given: ServeOptions) -> None:
             with endpoint.publishing(app.samples, app.not_ready, system=system):
                 yield
 
-    run_public(app, settings.crm.listen, serving, "the CRM")
+    run_public(app, settings.crm.listen, serving, "the CRM", certificate_of(settings.desk, settings.folder))
 
 
 def _protection(config: Path, output: Output) -> tuple[dict[str, str], DeferralStores | None]:

@@ -38,7 +38,7 @@ _MOVED_ON: Final = """
 # The won deals that have a value. ``won_on`` is the earlier of the close date and the day of the move, or null. A close
 # date in the future is only an expectation. The log is read only for deals whose move can be the earlier one.
 WON_DEALS: Final = f"""
-    SELECT currency, account_id, value_cents, least(
+    SELECT id, contact_id, currency, account_id, value_cents, least(
         CASE WHEN close_on <= current_date THEN close_on END,
         CASE WHEN version > 1 AND coalesce(close_on > created_at::date, true) THEN ({_MOVED_ON}) END) AS won_on
     FROM crm.deals d WHERE stage = 'won' AND deleted_at IS NULL AND value_cents > 0 OFFSET 0

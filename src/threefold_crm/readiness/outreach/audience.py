@@ -13,6 +13,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from threefold_crm.mail_out import outreach_mail, rules
+from threefold_crm.model.record_types import NO_COMPANY
 from threefold_crm.readiness.outreach import scope as scopes
 from threefold_crm.readiness.outreach.scope import Scope
 from threefold_crm.request_context import Connection, Row, Tx
@@ -173,7 +174,8 @@ _VALUES: Final = f"""
     WITH issues AS (
         SELECT * FROM ({scopes.ISSUES}) i WHERE contact_id = %(person)s
           AND (%(scope_products)s::uuid[] = '{{}}' OR product_id = ANY(%(scope_products)s::uuid[])))
-    SELECT (SELECT name FROM crm.accounts WHERE id = %(account)s AND deleted_at IS NULL) AS company,
+    SELECT (SELECT nullif(name, '{NO_COMPANY}') FROM crm.accounts
+            WHERE id = %(account)s AND deleted_at IS NULL) AS company,
         (SELECT subject FROM issues WHERE is_open ORDER BY priority, id DESC LIMIT 1) AS issue,
         coalesce(
             (SELECT p.name FROM issues i JOIN crm.products p ON p.id = i.product_id

@@ -14,7 +14,7 @@ from starlette.responses import RedirectResponse, Response
 
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.operations.offsite_plan import call_rules
-from threefold.operations.offsite_plan.overview import NEEDS_CRM, NEEDS_SAVING, Overview, ago, moment
+from threefold.operations.offsite_plan.overview import Overview, ago, moment
 from threefold.operations.offsite_plan.site import PlanSite
 from threefold.operations.offsite_plan.web import forms
 from threefold.operations.offsite_plan.web.phone_links import with_phone_links
@@ -28,8 +28,6 @@ TEMPLATES.globals.update(
     limits=forms,
     centres=call_rules.CENTRES,
     describe=call_rules.describe,
-    needs_crm=NEEDS_CRM,
-    needs_saving=NEEDS_SAVING,
 )
 _AUTHOR_COOKIE: Final = "threefold_plan_author"
 _AUTHOR_KEPT_S: Final = 365 * 86400

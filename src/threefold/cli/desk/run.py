@@ -1,0 +1,146 @@
+"""`threefold desk`: connects a site to its emergency desk, and feeds that."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import asdict
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
+from threefold.assembly.bootstrap.crm_plugin import installed_crm
+from threefold.assembly.bootstrap.desk import connected_desk, desk_client, heartbeat_of
+from threefold.assembly.settings.desk import desk_url
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.desk import view
+from threefold.cli.desk.options import ConnectOptions, FeedOptions
+from threefold.cli.init.terminal import dialogue_of_process
+from threefold.cli.shared.common import naming_stopped_stores
+from threefold.cli.shared.existing_database import active_primary, administrator
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.desk_protocol import FeedResult, Sender
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.text_file import stripped
+from threefold.kernel.words import sentence
+from threefold.operations.desk.client import DeskClient
+from threefold.operations.desk.queries import Queries, choose_queries
+from threefold.operations.desk.reading import Feed, read_feed
+from threefold.postgres.conninfo import database_name
+from threefold.setup.administrator import Administrator
+from threefold.setup.existing_primary import ExistingPrimary
+from threefold.setup.home import SUPERUSER, Home
+from threefold.setup.settings_change import set_desk
+from threefold.workflows.production import require_production
+
+_Given = ConnectOptions | FeedOptions
+_STORES_TIMEOUT_S = 5.0
+
+
+async def connect(given: ConnectOptions) -> None:
+    settings = _site_settings(given)
+    url = desk_url(given.url)
+    client = desk_client(settings, url, _key(settings, url))
+    await client.state()  # a wrong address or key fails before anything is granted or read
+    dsn, leader = await _production(settings)
+    queries, found = await _read(given, dsn)
+    sender = Sender(settings.system.name, leader.epoch, replaces=True)
+    result = await _send(given, client, sender, found)
+    set_desk(given.config, url, client.key)
+    await client.beat(sender, heartbeat_of(settings, leader))
+    given.output.report(
+        view.facts(queries, found) | {"url": url, "result": asdict(result)},
+        *view.contents(queries, found),
+        view.changes(result),
+        *view.connected(url, settings),
+    )
+
+
+async def feed(given: FeedOptions) -> None:
+    settings = _site_settings(given)
+    if given.dry_run:
+        await _preview(given, settings)
+        return
+    client = connected_desk(settings)
+    dsn, leader = await _production(settings)
+    queries, found = await _read(given, dsn)
+    result = await _send(given, client, Sender(settings.system.name, leader.epoch), found)
+    facts = view.facts(queries, found) | {"url": client.url, "result": asdict(result)}
+    given.output.report(facts, *view.contents(queries, found), view.changes(result))
+
+
+async def _preview(given: FeedOptions, settings: Settings) -> None:
+    _, active = await active_primary(Home(settings.folder, settings), _STORES_TIMEOUT_S)
+    queries, found = await _read(given, (active or primary_of(settings)).dsn)
+    facts = view.facts(queries, found) | {"dry_run": True, "examples": found.examples}
+    given.output.report(facts, *view.contents(queries, found), *view.examples(found), "Nothing was sent.")
+
+
+def _site_settings(given: _Given) -> Settings:
+    if given.settings.desk.here:
+        raise BadInput("these are the settings of the desk", hint="run this command at the site, with its settings")
+    return given.settings
+
+
+def _key(settings: Settings, url: str) -> str:
+    """Return the desk's key. That of the settings is never sent to another address. Raises BadInput."""
+    key = os.environ.get("DESK_KEY") or dialogue_of_process().ask("The desk's key", secret=True)
+    if not key and settings.desk.url == url:
+        return connected_desk(settings).key
+    key = stripped(key)
+    if not (key and key.isascii() and key.isprintable()):
+        hint = "set DESK_KEY to the content of secrets/desk.key in the desk's folder"
+        raise BadInput("the desk's key is required", hint=hint)
+    return key
+
+
+async def _production(settings: Settings) -> tuple[str, LeaderStatus]:
+    """Return production's connection string and its leader. Raises unless the database is proven to be production."""
+    with naming_stopped_stores(settings):
+        async with open_parts(settings, verb="look") as parts:
+            judgement = await require_production(parts, "feed the desk")
+            primary = (await active_site_reader(parts)()).primary
+    if primary is None or judgement is None or judgement.leader is None or not judgement.is_led:
+        raise Unavailable(
+            "cannot feed the desk: only production may, and no running protection shows that this database is that",
+            hint="start `threefold up` first; `threefold status` shows what is wrong",
+        )
+    return primary.dsn, judgement.leader
+
+
+async def _read(given: _Given, dsn: str) -> tuple[Queries, Feed]:
+    settings, desk = given.settings, given.settings.desk
+    database = desk.database or database_name(settings.crm.dsn if settings.crm else settings.system.dsn)
+    crm = installed_crm()
+    queries = await choose_queries(dsn, database, desk.customers, desk.orders, crm.desk_preset if crm else None)
+    if superuser := _superuser(given):
+        texts = [each for each in (queries.customers, queries.orders) if each]
+        await superuser.allow_lookup(ExistingPrimary(dsn), database, texts, "feed the desk")
+    given.output.note(escape(f"reading the customers and orders in {database}"))
+    return queries, await read_feed(dsn, queries, SystemClock().now().date())
+
+
+def _superuser(given: _Given) -> Administrator | None:
+    """Return the login that may grant rights: that of --admin, or that of a database which `threefold up` runs."""
+    home = Home(given.settings.folder, given.settings)
+    if not home.owns_primary:
+        return administrator(given.admin, home, given.output) if given.admin else None
+    own = Administrator(SUPERUSER, SystemClock(), given.output.detail)
+    own.password = home.secret(f"{SUPERUSER}.password")
+    return own
+
+
+async def _send(given: _Given, client: DeskClient, sender: Sender, found: Feed) -> FeedResult:
+    """Send a feed, and ask on a terminal if it would remove many. Raises Refused without that consent."""
+    given.output.note(f"updating the desk at {client.url}")
+    result = await client.feed(sender, found.digest, found.body(), may_remove=given.allow_removal)
+    if not result.question:
+        return result
+    answer = dialogue_of_process().ask(f"{sentence(result.question)}\nRemove them? [y/N]")
+    if answer.lower() not in {"y", "yes"}:
+        command = "feed" if isinstance(given, FeedOptions) else f"connect {client.url}"
+        raise Refused(
+            f"{result.question}, so it was held back",
+            hint=f"look at `threefold desk feed --dry-run`; if that is right: threefold desk {command} --allow-removal",
+        )
+    return await client.feed(sender, found.digest, found.body(), may_remove=True)

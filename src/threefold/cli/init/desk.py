@@ -1,0 +1,173 @@
+"""`threefold init --desk`: asks, creates the folder of an emergency desk, and says how to go on."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+from urllib.parse import urlsplit
+
+from pydantic import ValidationError
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.crm_plugin import required_crm
+from threefold.assembly.bootstrap.web import certificate_of
+from threefold.assembly.settings.crm_mail import CrmMail
+from threefold.assembly.settings.desk import KEY_FILE, Desk, desk_url
+from threefold.assembly.settings.sections import Settings, load
+from threefold.assembly.settings.toml_tables import Tables
+from threefold.assembly.settings.values import Section, public_url_warnings
+from threefold.cli.init.alerts import tried_choices
+from threefold.cli.init.database import check_names
+from threefold.cli.init.options import InitOptions
+from threefold.cli.init.terminal import dialogue_of_process, wrapped
+from threefold.cli.shared.common import execute
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.loopback import is_loopback
+from threefold.service.systemctl import systemd_runs
+from threefold.setup.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
+from threefold.setup.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
+from threefold.setup.init_database.dialogue import Dialogue
+from threefold.setup.init_database.stores import Disk, stores_of
+from threefold.setup.init_database.trial import Trial, run_trial
+from threefold.setup.unattended import Unattended, completed, from_options
+from threefold.workflows.disaster.recovery_sheet import facts_of_new_database, write_sheet
+
+# By the option that answers it.
+_QUESTIONS: Final = {
+    "administrator": "Your e-mail address, as the desk's first administrator",
+    "company": "The company's name, as customers know it",
+    "sender": "The e-mail address from which customers get notices",
+    "smtp_server": "A mail server away from the site, as HOST:PORT",
+}
+_FIRST_USER_PORT: Final = 1024
+_OPTION_OF_KEY: Final = {"address": "sender", "name": "company"}
+
+
+def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattended: Unattended) -> None:
+    required_crm("an emergency desk")
+    passphrase = checked_passphrase(own_passphrase)
+    refuse_unless_new(given.folder)
+    choices = _choices(given, desk_url(url), unattended, dialogue_of_process())
+    config = given.folder.resolve() / "threefold.toml"
+    with creating_desk(config.parent, choices, passphrase) as draft:
+        certificate_of(draft.desk, draft.folder)
+        given.output.note("testing the stores")
+        _require_stores(execute(run_trial(draft, None, SystemClock()), given.output))
+    tried, on_fault = tried_choices(config, choices.unattended, given.output)
+    settings = load(config)
+    sheet = write_sheet(settings, facts_of_new_database(), SystemClock().now())
+    key_file = config.parent / "secrets" / KEY_FILE
+    facts = tried | {"folder": config.parent, "config": config, "sheet": sheet, "url": choices.url}
+    facts |= {"key_file": key_file, "crm_port": choices.ports.crm, "primary_port": choices.ports.primary}
+    lines = [f"[bold]{escape(str(config.parent))}[/] is ready for an emergency desk.", ""]
+    lines += [*(escape(wrapped(text, label)) for label, text in _summary(choices, settings)), *on_fault, ""]
+    if own_passphrase is None:
+        facts["passphrase"] = passphrase
+        lines += [f"Recovery passphrase:  [bold]{passphrase}[/]", ""]
+        lines += ["It is the desk's own, and is shown only once. Keep it away from this machine.", ""]
+    service = " --service" if systemd_runs() else ""
+    given.output.report(facts, *lines, f"Next:  threefold up {escape(shlex.quote(str(given.folder)))}{service}")
+
+
+def _choices(given: InitOptions, url: str, unattended: Unattended, dialogue: Dialogue) -> DeskChoices:
+    """Check the options, and ask for the missing ones. Raises BadInput."""
+    _check_options(given, url)
+    answers = {name: getattr(given, name) or dialogue.ask(question) for name, question in _QUESTIONS.items()}
+    if missing := [name for name, answer in answers.items() if not answer]:
+        hint = "\n".join(["add:", *(f"  {_option(name):16} {_QUESTIONS[name]}" for name in missing)])
+        raise BadInput(f"a desk needs {', '.join(map(_option, missing))}", hint=hint)
+    server = answers["smtp_server"] if ":" in answers["smtp_server"] else f"{answers['smtp_server']}:587"
+    user, password = _mail_login(given, dialogue)
+    mail = {"address": answers["sender"], "name": answers["company"], "smtp_server": server}
+    if user:
+        mail |= {"smtp_user": user, "smtp_password": f"file:secrets/{SMTP_PASSWORD_FILE}"}
+    elif is_loopback(server):  # a relay on this machine rarely has a valid certificate
+        mail["smtp_tls"] = "none"
+    desk = {"here": True, "key": f"file:secrets/{KEY_FILE}", "administrator": answers["administrator"]}
+    desk |= {name: str(file.absolute()) for name in ("tls_certificate", "tls_key") if (file := getattr(given, name))}
+    _validate(CrmMail, mail)
+    _validate(Desk, desk)
+    ports = _ports(given, url)
+    stores = stores_of(given.store or [], given.folder.resolve(), dialogue)
+    # The site's silence must reach a person, and this alert also tests the mail server for the notices.
+    receivers = unattended.email or [answers["administrator"]]
+    unattended = from_options(replace(unattended, email=receivers, smtp_server=server, smtp_user=None))
+    unattended = completed(replace(unattended, smtp_user=user, smtp_password=password), dialogue)
+    return DeskChoices(given.name or "desk", url, desk, mail, stores, ports, unattended, password)
+
+
+def _check_options(given: InitOptions, url: str) -> None:
+    for name in ("database", "files", "application", "role"):
+        if getattr(given, name):
+            hint = "omit it: the desk has a database of its own, and the site runs `threefold desk connect`"
+            raise BadInput(f"{_option(name)} and --desk exclude each other", hint=hint)
+    check_names(given)
+    if public_url_warnings(url):
+        hint = "give the desk a host name; for a trial on this machine, use http://localhost:8080"
+        raise BadInput("invalid --desk: browsers cannot sign in at an IP address", hint=hint)
+    if given.tls_certificate and not url.startswith("https:"):
+        raise BadInput("--tls-certificate needs an address that begins with https://")
+
+
+def _mail_login(given: InitOptions, dialogue: Dialogue) -> tuple[str | None, str | None]:
+    """Return the user and the password at the mail server, if it needs a login. Raises BadInput."""
+    user = given.smtp_user
+    if not (user or given.smtp_server):
+        user = dialogue.ask("Its user [no login]")
+    if not user:
+        return None, None
+    password = os.environ.get("SMTP_PASSWORD") or dialogue.ask("The mail server's password", secret=True)
+    if not password:
+        raise BadInput("the mail server's password is required", hint="set SMTP_PASSWORD")
+    return user, password
+
+
+def _ports(given: InitOptions, url: str) -> Ports:
+    """Choose the ports. Without a proxy, the desk itself listens at the port of its address."""
+    address = urlsplit(url)
+    port = given.port
+    if port is None and (given.tls_certificate or address.scheme == "http"):
+        port = address.port or {"http": 80, "https": 443}[address.scheme]
+    if port is not None and port < _FIRST_USER_PORT:
+        hint = "add a port to the address, such as :8443, or use a proxy with TLS"
+        raise BadInput(f"the desk's service runs without privileges, so it cannot listen on port {port}", hint=hint)
+    return default_ports() if port is None else ports_with(port)
+
+
+def _validate(section: type[Section], table: Tables) -> None:
+    try:
+        section(**table)
+    except ValidationError as error:
+        problem = error.errors(include_url=False, include_input=False)[0]
+        key = str(problem["loc"][0]) if problem["loc"] else "desk"
+        reason = problem["msg"].removeprefix("Value error, ")
+        raise BadInput(f"invalid {_option(_OPTION_OF_KEY.get(key, key))}: {reason}") from None
+
+
+def _require_stores(trial: Trial) -> None:
+    if trial.has_system:
+        hint = "choose another --name; to bring that desk back, use --from-stores"
+        raise BadInput("the stores already hold a system of this name; no folder was made", hint=hint)
+    for name in trial.failed:
+        tested = trial.stores[name]
+        raise BadInput(f"{name} has not passed its test, so no folder was made: {tested.problem}", hint=tested.hint)
+
+
+def _summary(choices: DeskChoices, settings: Settings) -> Iterator[tuple[str, str]]:
+    yield "address", choices.url
+    if choices.needs_proxy:
+        yield "", f"A proxy with TLS must pass it on to 127.0.0.1:{choices.ports.crm}."
+    yield "notices", f"from {choices.mail['address']}, through {choices.mail['smtp_server']}"
+    for chosen, store in zip(choices.stores, settings.store, strict=True):
+        yield (
+            f"store {store.name}",
+            "a folder, which is lost with this machine" if isinstance(chosen, Disk) else store.url,
+        )
+
+
+def _option(name: str) -> str:
+    return f"--{name.replace('_', '-')}"

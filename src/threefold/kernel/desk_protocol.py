@@ -1,0 +1,97 @@
+"""Defines what a site and its emergency desk tell each other over HTTP. Pure.
+
+docs/reference/desk.md describes the requests. The two may run different releases, so each ignores unknown fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, Final, TypeVar
+
+PREFIX: Final = "/feed/"
+STATE_PATH: Final = f"{PREFIX}state"
+HEARTBEAT_PATH: Final = f"{PREFIX}heartbeat"
+ROWS_PATH: Final = f"{PREFIX}rows"
+STATE_FILE: Final = "crm/desk.json"  # in the desk's folder
+MAX_ROWS: Final = 1_000_000  # of each query
+MAX_FEED_BYTES: Final = 64 * 2**20  # compressed
+_INTERVALS_UNTIL_OLD: Final = 3
+_MIN_OLD_S: Final = 600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Sender:
+    """The site that sends a request.
+
+    ``epoch`` is that of its leader. It grows with each take-over, so the desk can refuse a site that was replaced.
+    With ``replaces``, a person connects this site, whichever one the desk has served before.
+    """
+
+    system: str
+    epoch: int
+    replaces: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """Says that the site's database runs.
+
+    ``history`` changes with each recovery and fail-over. ``failure`` says why a scheduled feed has just failed.
+    """
+
+    host: str
+    history: str
+    feed_every_s: float
+    failure: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DeskState:
+    """What the desk knows of its site. Times are seconds since 1970 by the desk's clock, and 0 means never."""
+
+    system: str = ""
+    epoch: int = 0
+    history: str = ""
+    heard_at: float = 0.0
+    is_silent: bool = False
+    noticed_at: float = 0.0  # when the desk last found the site silent
+    heartbeat_every_s: float = 30.0
+    fed_at: float = 0.0
+    feed_every_s: float = 3600.0
+    failure: str = ""
+
+    @property
+    def feed_age_s(self) -> float:
+        """Return how old the feed was at the last heartbeat. A silent site has its own finding, and adds no age."""
+        return max(self.heard_at - self.fed_at, 0.0)
+
+    @property
+    def has_old_feed(self) -> bool:
+        """Return whether several feeds in a row are missing."""
+        limit_s = max(_INTERVALS_UNTIL_OLD * self.feed_every_s, _MIN_OLD_S)
+        return bool(self.fed_at) and self.feed_age_s > limit_s
+
+
+@dataclass(frozen=True, slots=True)
+class FeedResult:
+    """What a feed has changed at the desk. All numbers but ``orders_changed`` count customers.
+
+    If ``question`` is set, the feed would remove so much that a person has to agree. Only its blocks are then saved.
+    """
+
+    added: int = 0
+    changed: int = 0
+    blocked: int = 0
+    removed: int = 0
+    erased: int = 0
+    orders_changed: int = 0
+    question: str = ""
+
+
+_Message = TypeVar("_Message", DeskState, FeedResult)
+
+
+def from_record(kind: type[_Message], record: Mapping[str, Any]) -> _Message:
+    """Build a message from its JSON object, without the fields of later releases."""
+    return kind(**{each.name: record[each.name] for each in fields(kind) if each.name in record})

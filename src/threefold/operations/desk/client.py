@@ -1,0 +1,92 @@
+"""Sends a site's requests to its emergency desk (kernel/desk_protocol.py)."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from http import HTTPStatus
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from threefold.kernel import desk_protocol, http_client
+from threefold.kernel.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+
+_TIMEOUT_S: Final = 10.0
+_FEED_TIMEOUT_S: Final = 1800.0
+_MAX_ANSWER_BYTES: Final = 2**16
+_IF_AWAY: Final = "check that `threefold up` runs at the desk, and that this machine reaches its address"
+
+
+@dataclass(frozen=True, slots=True)
+class DeskClient:
+    """One desk. Each method raises Unavailable, BadInput for a wrong key or address, and Refused for another site."""
+
+    url: str
+    key: str = field(repr=False)
+    tls: ssl.SSLContext | None = None
+
+    async def state(self) -> DeskState:
+        """Ask what the desk knows of its site. This does not count as a heartbeat."""
+        return from_record(DeskState, await self._ask("GET", desk_protocol.STATE_PATH, {}))
+
+    async def beat(self, sender: Sender, heartbeat: Heartbeat) -> DeskState:
+        """Tell the desk that the database runs."""
+        body = json.dumps(asdict(heartbeat)).encode()
+        return from_record(DeskState, await self._ask("POST", desk_protocol.HEARTBEAT_PATH, asdict(sender), body))
+
+    async def feed(self, sender: Sender, digest: str, body: bytes, *, may_remove: bool) -> FeedResult:
+        """Bring the desk up to date. The rows are only sent if its last feed had another digest."""
+        parameters = asdict(sender) | {"digest": digest, "may_remove": may_remove}
+        answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, b"", _FEED_TIMEOUT_S)
+        if answer.get("needs_rows"):
+            answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, body, _FEED_TIMEOUT_S)
+        return from_record(FeedResult, answer)
+
+    async def _ask(
+        self,
+        method: str,
+        path: str,
+        parameters: Mapping[str, object],
+        body: bytes | None = None,
+        timeout_s: float = _TIMEOUT_S,
+    ) -> Mapping[str, Any]:
+        url = f"{self.url}{path}?{urlencode(parameters)}"
+        media_type = "application/octet-stream" if path == desk_protocol.ROWS_PATH else "application/json"
+        headers = {"Authorization": f"Bearer {self.key}", "Content-Type": media_type}
+        request = http_client.Request(method, url, headers, body, _MAX_ANSWER_BYTES, tls=self.tls, proxy=True)
+        try:
+            response = await http_client.send(request, timeout_s)
+        except Unavailable as error:
+            hint = "for an own certificate authority, set [desk] ca_file" if "certificate" in error.message else ""
+            message = f"cannot reach the desk at {self.url}: {error.message}"
+            raise Unavailable(message, hint=hint or _IF_AWAY) from None
+        answer = _object_in(response)
+        if response.accepted and "desk" in answer:  # another program at this address may answer with 200 too
+            return dict(answer["desk"])
+        raise self._refusal(response, answer)
+
+    def _refusal(self, response: http_client.Response, problem: Mapping[str, Any]) -> ThreefoldError:
+        status = response.status
+        detail, hint = str(problem.get("detail", f"HTTP status {status}")), str(problem.get("hint", ""))
+        if status == HTTPStatus.CONFLICT:
+            return Refused(detail, hint=hint)
+        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            return BadInput("the feed is too large for the desk's proxy", hint="let it accept requests of 64 MiB")
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            return Unavailable(f"the desk at {self.url} is not available: {detail}", hint=hint or _IF_AWAY)
+        if "detail" in problem and status != HTTPStatus.NOT_FOUND:
+            return BadInput(f"the desk refuses the request: {detail}", hint=hint)
+        hint = "give the address exactly as `threefold up` prints it at the desk"
+        return BadInput(f"no emergency desk answers at {self.url} (HTTP status {status})", hint=hint)
+
+
+def _object_in(response: http_client.Response) -> Mapping[str, Any]:
+    """Return the JSON object of a response, or an empty one for any other body, such as a proxy's page."""
+    with suppress(ValueError):
+        if isinstance(found := response.json(), dict):
+            return found
+    return {}

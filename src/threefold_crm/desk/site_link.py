@@ -1,0 +1,171 @@
+"""Receives the heartbeats and feeds of the desk's site, and notices when they end.
+
+What the desk knows of the site is in a file, and not in the database. So a heartbeat or an unchanged feed costs no
+commit and no request to a store. The check `desk` reads that file, and raises the alerts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+from uuid import UUID
+
+from threefold.kernel.atomic_file import replace_file
+from threefold.kernel.clock import Clock
+from threefold.kernel.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
+from threefold.kernel.errors import Refused, Unavailable
+from threefold_crm.desk import clearing, feed, outage
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Forbidden
+from threefold_crm.records import merge
+from threefold_crm.request_context import Row, Tx
+from threefold_crm.sql.database import Database
+
+_REASON: Final = "feed"  # in the data log
+_POLL_S: Final = 1.0
+_HEARTBEATS_PER_SILENCE: Final = 6
+_MAX_HEARTBEAT_PAUSE_S: Final = 30.0
+_MAX_TEXT: Final = 600
+_READABLE_BY_ALL: Final = 0o644
+
+
+@dataclass(frozen=True, slots=True)
+class LinkDeps:
+    """What a `SiteLink` works with. ``key`` reads the site's key, so that a new one needs no restart."""
+
+    database: Database
+    clock: Clock
+    file: Path
+    key: Callable[[], str]
+    silence_s: float
+    erase: Callable[[Tx, UUID, str], Awaitable[Row]]
+    accepts_changes: Callable[[], bool]
+
+
+class SiteLink:
+    """The desk's end of the connection to one site."""
+
+    def __init__(self, deps: LinkDeps) -> None:
+        self.deps = deps
+        self.state = DeskState()
+        with suppress(OSError, ValueError):  # the next heartbeat replaces it
+            self.state = from_record(DeskState, json.loads(deps.file.read_bytes()))
+        self._quiet_since = deps.clock.monotonic()  # the desk's own downtime is no silence of the site
+        self._changing = asyncio.Lock()
+        self._feeding = asyncio.Lock()
+
+    @property
+    def heard_at(self) -> datetime:
+        """Return the time of the last heartbeat."""
+        return datetime.fromtimestamp(self.state.heard_at, UTC)
+
+    def check_key(self, authorization: str) -> None:
+        """Check the Authorization header of a request. Raises Forbidden."""
+        key = self.deps.key()
+        if not key or not secrets.compare_digest(authorization.encode(), f"Bearer {key}".encode()):
+            raise Forbidden("the key is wrong", hint="give `threefold desk connect` the desk's secrets/desk.key")
+
+    async def hear(self, sender: Sender, heartbeat: Heartbeat) -> DeskState:
+        """Take a heartbeat. Raises Refused for another site, and Unavailable if a return cannot be recorded."""
+        self._admit(sender)
+        self._quiet_since = self.deps.clock.monotonic()
+        async with self._changing:
+            before = self.state
+            is_recovered = before.history not in {"", heartbeat.history}
+            if before.system == sender.system and (before.is_silent or is_recovered):
+                async with self.deps.database.write(SYSTEM) as tx:
+                    await outage.note_return(tx, self.heard_at, heartbeat.host[:200], is_recovered=is_recovered)
+            await self._save(
+                system=sender.system,
+                epoch=sender.epoch,
+                history=heartbeat.history,
+                heard_at=self.deps.clock.now().timestamp(),
+                is_silent=False,
+                heartbeat_every_s=min(self.deps.silence_s / _HEARTBEATS_PER_SILENCE, _MAX_HEARTBEAT_PAUSE_S),
+                feed_every_s=heartbeat.feed_every_s,
+                failure=heartbeat.failure[:_MAX_TEXT] or before.failure,
+            )
+        return self.state
+
+    async def take_feed(self, sender: Sender, digest: str, body: bytes, *, may_remove: bool) -> FeedResult | None:
+        """Apply a feed. Returns None if ``body`` is empty, and the desk needs the rows. Raises ThreefoldError."""
+        async with self._feeding:
+            self._admit(sender)
+            self.require_changes()
+            async with self.deps.database.read() as connection:
+                is_applied = await feed.is_applied(connection, digest)
+                is_due = await clearing.is_due(connection)
+            if not is_applied and not body:
+                return None
+            result = FeedResult() if is_applied else await self._apply(body, digest, may_remove=may_remove)
+            if result.question:
+                return result
+            if is_due or not is_applied:  # the digest is saved last, so that the next feed completes an interrupted one
+                async with self.deps.database.write(SYSTEM, _REASON) as tx:
+                    await clearing.clear_gone(tx)
+                    await feed.mark_applied(tx, digest)
+            async with self._changing:
+                await self._save(fed_at=self.deps.clock.now().timestamp(), failure="")
+            return result
+
+    def require_changes(self) -> None:
+        """Raise Unavailable in read-only mode."""
+        if not self.deps.accepts_changes():
+            raise Unavailable("it is in read-only mode", hint="end that mode at the desk, under More")
+
+    async def watch(self) -> None:
+        """Look for the site's silence, until cancelled."""
+        while True:
+            await self.deps.clock.sleep(_POLL_S)
+            await self.look()
+
+    async def look(self) -> None:
+        """Mark the site as silent if its heartbeats have ended, and tell the open incidents."""
+        async with self._changing:
+            is_overdue = self.deps.clock.monotonic() - self._quiet_since > self.deps.silence_s
+            if self.state.system and is_overdue and not self.state.is_silent:
+                await self._save(is_silent=True, noticed_at=self.deps.clock.now().timestamp())
+            if self.state.is_silent:
+                with suppress(Unavailable):  # the next look repeats it
+                    await self._note_silence()
+
+    async def _note_silence(self) -> None:
+        """Write only if an incident lacks the entry, because even an empty transaction waits for the stores."""
+        noticed_at = datetime.fromtimestamp(self.state.noticed_at, UTC)
+        async with self.deps.database.read() as connection:
+            is_noted = await outage.is_noted(connection, noticed_at)
+        if not is_noted:
+            async with self.deps.database.write(SYSTEM) as tx:
+                await outage.note_silence(tx, self.heard_at, noticed_at)
+
+    def _admit(self, sender: Sender) -> None:
+        """Refuse another system, and a leader that a newer one has replaced."""
+        state = self.state
+        if sender.replaces or not state.system:
+            return
+        if sender.system != state.system or sender.epoch < state.epoch:
+            hint = "if this site is production, run `threefold desk connect` again"
+            raise Refused(f"the desk serves another site ({state.system})", hint=hint)
+
+    async def _apply(self, body: bytes, digest: str, *, may_remove: bool) -> FeedResult:
+        """Apply a new feed, and then each of its erasures in a transaction of its own."""
+        database = self.deps.database
+        async with database.write(SYSTEM, _REASON) as tx:
+            result, erased = await feed.apply(tx, body, digest, may_remove=may_remove)
+        for contact in erased:
+            async with database.write(SYSTEM) as tx:
+                await self.deps.erase(tx, await merge.successor(tx.connection, contact), "erased in the application")
+        return result
+
+    async def _save(self, **changes: Any) -> None:
+        state = replace(self.state, **changes)
+        self.deps.file.parent.mkdir(parents=True, exist_ok=True)
+        await asyncio.to_thread(replace_file, self.deps.file, json.dumps(asdict(state)), mode=_READABLE_BY_ALL)
+        self.state = state

@@ -1,0 +1,13 @@
+"""The routes that only an emergency desk has: its start page, the customers' form, and those for its site."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter
+
+from threefold_crm.pages.desk import feed, overview, report
+
+router = APIRouter(include_in_schema=False)
+for part in (feed, overview, report):
+    router.include_router(part.router)
+
+__all__ = ["router"]
