@@ -126,9 +126,11 @@ async def test_a_site_that_never_answers_gets_the_offline_page(crm: CrmServer, c
     try:
         await carla.page.goto("/", timeout=60_000)
         await carla.sees_heading(INTERRUPTED)
+        await report(carla, "Silent")
+        await expect(carla.page.locator("[data-entry]").last).to_contain_text("Silent")
     finally:
         os.kill(crm.process.pid, signal.SIGCONT)
-    await carla.sees_heading("My issues")
+    await expect(carla.page.get_by_role("link", name="Silent")).to_be_visible(timeout=60_000)
 
 
 async def test_the_page_tells_a_lost_site_from_a_device_without_a_network(crm: CrmServer, carla: Person) -> None:

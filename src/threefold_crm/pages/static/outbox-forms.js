@@ -74,6 +74,8 @@
 
   // Send a new write after those in the outbox. If they are not sent in time, it has to wait behind them.
   const writeInOrder = async (entry) => {
+    // The offline page does not try first: a request to a site that is gone can take minutes to fail.
+    if (document.querySelector("#away-state:not([hidden])")) return { outcome: "away" };
     const findEarlier = async () => (await outbox.all().catch(() => [])).find(outbox.blocksLater);
     if (await findEarlier()) await Promise.race([flush({ force: true }), new Promise((resolve) => setTimeout(resolve, MAX_FLUSH_MS))]);
     return (await findEarlier()) ? { outcome: "behind" } : outbox.write(entry);
