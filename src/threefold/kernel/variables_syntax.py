@@ -20,8 +20,8 @@ _ASSIGNMENT: Final = re.compile(
     r"""
     (?P<mark>\ufeff)? [ \t]*+ (?P<export>export[ \t]++)? (?P<name>\w++) [ \t]*+ = [ \t]*+
     (?: '(?P<single>[^']*+)'
-      | "(?P<double>(?:\\.|[^"\\])*+)"
-      | (?!['"]) (?P<bare>(?:\\. | [^\\\r\n\#] | (?<![ \t])\# | \\\Z)*+) )
+      | "(?P<double>(?>\\.|[^"\\])*+)"
+      | (?!['"]) (?P<bare>(?>\\. | [^\\\r\n\#] | (?<![ \t])\# | \\\Z)*+) )
     [ \t]*+ (?P<comment>(?<=[ \t])\#[^\r\n]*+)? (?:\r\n?|\n|\Z)
     """,
     re.VERBOSE | re.DOTALL | re.ASCII,
