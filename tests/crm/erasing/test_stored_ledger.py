@@ -24,6 +24,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.postgres.server.process import Server
 from threefold.storage.kinds import unknown_keys
+from threefold.storage.stores.store import list_keys
 from threefold_crm.erasing.erasure import NAME
 from threefold_crm.erasing.erasure_ledger import Entry
 from threefold_crm.wiring.stored_erasures import StoredErasures
@@ -58,6 +59,10 @@ class Company:
     async def erase(self, contact: UUID) -> int:
         answer = await asyncio.to_thread(self.device.twin().post, f"/api/v1/contacts/{contact}/erasure", {})
         return answer.status
+
+    async def keys_in(self, store: str) -> set[str]:
+        async with self.here.parts() as parts:
+            return await list_keys(parts.stores[store], "documents/erasures") or set()
 
     async def stored(self) -> set[UUID]:
         entries: list[Entry] = []
@@ -97,7 +102,9 @@ async def test_an_erasure_survives_the_loss_of_the_site_and_a_store(place: Path)
         (mail := place / "mail.eml").write_text(MAIL)
         assert (await here.done("crm", "mail-in", mail))["outcome"] == "issue"
         assert await crm.erase(crm.odd) == 200
-        assert unknown_keys(await here.objects("S1")) == []
+        (key,) = await crm.keys_in("S2") | await crm.keys_in("S3")
+        assert unknown_keys([key]) == []
+        await until(lambda: crm.keys_in("S3"), "the copy on the third store")
 
         for process in (*here.processes, first):
             process.kill()
@@ -170,3 +177,24 @@ async def test_a_copy_reads_the_ledger_and_adds_nothing_to_it(place: Path) -> No
             assert await crm.stored() == {crm.odd}
             assert str(crm.eva) not in crm.file.read_text()
             serving.kill()
+
+
+@pytest.mark.extra
+async def test_the_ledger_outlasts_prune_an_emptied_store_and_a_new_key() -> None:
+    async with company() as (crm, _):
+        here = crm.here
+        assert await crm.erase(crm.odd) == 200
+        await here.done("prune")
+        emptied = here.stores["S1"]
+        emptied.kill()
+        emptied.wipe()
+        emptied.start()
+        await emptied.ready()
+        await here.whole()
+        assert len(await crm.keys_in("S1")) == 1
+        await here.done("store", "scrub")
+        for step in ("--key", "--activate"):
+            rotation = here.run("keys", "rotate", step, env={"THREEFOLD_PASSPHRASE": PASSPHRASE})
+            assert await rotation.ended() == 0, rotation.output
+        assert await crm.erase(crm.eva) == 200
+        assert await crm.stored() == {crm.odd, crm.eva}
