@@ -8,10 +8,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
-from threefold_crm.exchange import column_mapping, column_names, consent_words, deal_words, import_cells, import_words
+from threefold_crm.exchange import (
+    column_mapping,
+    column_names,
+    consent_words,
+    deal_words,
+    import_cells,
+    import_words,
+    value_counts,
+)
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.column_words import folded, terms, words_of
 from threefold_crm.exchange.file_reading import SAMPLE_ROWS
@@ -19,21 +28,26 @@ from threefold_crm.model import written_dates, written_numbers
 from threefold_crm.model.errors import InvalidValue
 
 # These patterns are searched in the words and the terms of a column's name.
-_OF_STAGE: Final = r"\b(?:stage|status|state|milestone|progress|stand)\b"
+_OF_STAGE: Final = (
+    r"\b(?:stage|status|state|milestone|progress|stand|steg|fas|trinn?|stadie|vaihe|etap|faze|asama)\b"
+    "|стадия|этап|статус|阶段"
+)
 _NOT_OF_STAGE: Final = r"\b(?:forecast\w*|previous|next|billing|shipping|address|date|days|probability)\b"
-_OF_RESULT: Final = r"\b(?:won|win|lost|sold|signed|success\w*)\b"
+_OF_RESULT: Final = rf"\b(?:{deal_words.RESULT_WORDS}|win|sold|signed|success\w*)\b"
 _OF_CLOSING: Final = r"\b(?:won|win|close|sign\w*|sold|sales|order\w*|booked|auftrag\w*|gewonnen)\b"
 _NOT_OF_CLOSING: Final = (
-    r"\b(?:creat\w*|add|added|entered|modified|modstamp|write|last|next|activity|change|birth\w*)\b"
+    r"\b(?:creat\w*|add|added|entered|modified|modstamp|write|last|next|activit\w*|change|birth\w*)\b"
 )
 _OF_AMOUNT: Final = r"\b(?:amount|value|revenue|price|total|sum|summe|worth)\b"
 _NOT_OF_AMOUNT: Final = (
     r"\b(?:ids?|number|code|reference|row|version|phone|mobile|fax|zip|plz|probability|wahrscheinlichkeit|percent"
-    r"|weighted|score|priority|count|quantity|employees|days|age|date|is|stage|status|pipeline|owner|user|activities"
-    r"|annual revenue|fiscal)\b|^(?:year|quarter|month|currency)\b"
+    r"|weighted|score|priority|count|quantity|employees|days|age|date|is|stage|status|owner|user|activities"
+    r"|annual revenue|fiscal)\b"
 )
+_ALONE_NO_AMOUNT: Final = r"\bpipeline\b|^(?:year|quarter|month|currency)\b"  # but "Pipeline value" is one
 _RESULT_NAMES: Final = r"(?:deal|opportunity)?(?:outcome|result|ergebnis|resultat|resultado|esito|winloss|wonorlost)"
 _DATE_AS_NUMBER: Final = re.compile(r"[34]\d{4}(?:\.\d+)?|20\d{6}|1\d{9}(?:\d{3})?")
+_UNKNOWN: Final = ""  # the meaning of a value about which the import will ask
 _REASONS: Final = {
     "stage": "No other column has the stage.",
     "outcome": "The values may say whether a deal is won or lost.",
@@ -55,6 +69,18 @@ class _Sampled:
     def filled(self) -> list[str]:
         return [cell for cell in self.cells if cell]
 
+    @property
+    def field(self) -> str:
+        """The field that the column has, or about which it is asked."""
+        return self.proposal.field or self.proposal.question
+
+    def meanings(self, field: str) -> list[str]:
+        """Return what each cell means as a stage or as an outcome; an empty text where that is unknown."""
+        return [
+            deal_words.known(field, self.name, value_counts.value_of(cell)) if cell else value_counts.NOTHING
+            for cell in self.cells
+        ]
+
     def is_named(self, pattern: str) -> bool:
         return re.search(pattern, " ".join([*words_of(self.name), *sorted(terms(self.name))])) is not None
 
@@ -71,12 +97,12 @@ def completed(header: Sequence[str], sample: Sequence[Sequence[str]], proposed: 
         column.proposal = Column("outcome", "The name says that the column tells won from lost.")
     for field, rivals, may_be in (
         ("stage", ("stage", "outcome"), _may_be_stage),
-        ("outcome", ("outcome",), _may_be_outcome),
-        ("close_on", ("close_on",), _may_be_date),
+        ("outcome", ("outcome",), partial(_may_be_outcome, columns)),
+        ("close_on", ("close_on",), partial(_may_be_date, columns)),
         ("value", ("value", "value_cents"), _may_be_amount),
         ("currency", ("currency",), _may_be_currency),
     ):
-        taken = [each for each in columns if (each.proposal.field or each.proposal.question) in rivals and each.filled]
+        taken = [each for each in columns if each.field in rivals and each.filled]
         for column in _left_out(columns):
             is_possible = may_be(column, taken) if column.filled else _may_follow(field, column, taken)
             if is_possible:
@@ -85,7 +111,13 @@ def completed(header: Sequence[str], sample: Sequence[Sequence[str]], proposed: 
 
 
 def _left_out(columns: Sequence[_Sampled]) -> list[_Sampled]:
-    return [each for each in columns if not each.proposal.field and not each.proposal.question]
+    return [each for each in columns if not each.field]
+
+
+def _said_by_row(columns: Sequence[_Sampled]) -> list[set[str]]:
+    """Return the meanings that the columns of the stage and of the outcome have in each row."""
+    meanings = [each.meanings(each.field) for each in columns if each.field in deal_words.TOPICS]
+    return [{each[row] for each in meanings} for row in range(len(columns[0].cells))]
 
 
 def _is_outcome(column: _Sampled) -> bool:
@@ -100,40 +132,54 @@ def _may_be_stage(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
         return False
     if taken:  # "won or lost" says nothing about the stages of open deals
         return "stage" in terms(column.name) and all(each.proposal.field == "outcome" for each in taken)
-    return column.is_named(_OF_STAGE) or column.mostly(lambda cell: deal_words.known("stage", column.name, cell))
+    return column.is_named(_OF_STAGE) or column.mostly(_is_like_stage)
 
 
-def _may_be_outcome(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
-    if taken or column.is_named(_NOT_OF_STAGE):
+def _may_be_outcome(columns: Sequence[_Sampled], column: _Sampled, taken: Sequence[_Sampled]) -> bool:
+    """Whether the column may have a result that the other columns lack."""
+    if column.is_named(_NOT_OF_STAGE):
         return False
-    if column.is_named(_OF_RESULT) and all(map(consent_words.is_answer, column.filled)):
+    if not taken and column.is_named(_OF_RESULT) and all(map(consent_words.is_answer, column.filled)):
         return True
-    return any(deal_words.known("stage", column.name, cell) in deal_words.CLOSED for cell in column.filled)
+    meanings = column.meanings("outcome")
+    if not taken and column.is_named(_OF_STAGE):
+        meanings = [known or deal_words.likely(cell) for known, cell in zip(meanings, column.cells, strict=True)]
+    if set(meanings).isdisjoint(deal_words.CLOSED) or column.mostly(_is_date):
+        return False
+    rows = [(own, said) for own, said in zip(meanings, _said_by_row(columns), strict=True) if own in deal_words.CLOSED]
+    if deal_words.is_lost_reason(column.name):  # it can remain in a deal that was won later
+        return not taken and any(said.isdisjoint({_UNKNOWN, *deal_words.CLOSED}) for _, said in rows)
+    return any(own not in said for own, said in rows)
 
 
-def _may_be_date(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
-    is_about_closing = column.is_named(_OF_CLOSING)
+def _may_be_date(columns: Sequence[_Sampled], column: _Sampled, taken: Sequence[_Sampled]) -> bool:
+    """Whether the column may have the actual day of closing. An expected day does not settle that."""
     if column.is_named(_NOT_OF_CLOSING) and not column.is_named(r"\bwon\b"):
         return False
     has_numbered_days = "date" in terms(column.name) and column.mostly(_DATE_AS_NUMBER.fullmatch)
     if not has_numbered_days and not column.mostly(_is_date):
         return False
-    if is_about_closing:  # the day of the signature is better than an expected day
-        taken = [each for each in taken if not column_mapping.is_estimate(each.name)]
-    return _fills_gap(column, taken)
+    actual = [each for each in taken if not column_mapping.is_estimate(each.name)]
+    if not taken or column.is_named(_OF_CLOSING):
+        return _fills_gap(column, actual)
+    rows = zip(column.cells, _said_by_row(columns), strict=True)
+    of_won_deals = [cell if said & {"won", _UNKNOWN} else "" for cell, said in rows]
+    return _fills_gap(replace(column, cells=of_won_deals), actual)
 
 
 def _may_be_amount(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
     if column.is_named(_NOT_OF_AMOUNT) or "%" in column.name or not column.mostly(_is_amount):
         return False
     is_named = column.is_named(_OF_AMOUNT)
-    if not is_named and (taken or _is_counter(column.filled)):
+    if not is_named and (taken or column.is_named(_ALONE_NO_AMOUNT) or _is_counter(column.filled)):
         return False
     return _fills_gap(column, taken)
 
 
 def _may_be_currency(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
-    return not taken and all(len(cell) <= 3 and import_words.currencies_in(f" {cell}") for cell in column.filled)
+    return not taken and all(
+        len(cell) <= 3 and import_words.currencies_in(f" {cell.upper()}") for cell in column.filled
+    )
 
 
 def _may_follow(field: str, column: _Sampled, taken: Sequence[_Sampled]) -> bool:
@@ -155,6 +201,10 @@ def _fills_gap(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
 def _is_counter(cells: Sequence[str]) -> bool:
     """Whether the cells are flags or the numbers of their rows."""
     return all(cell in ("0", "1", str(at), str(at + 1)) for at, cell in enumerate(cells))
+
+
+def _is_like_stage(cell: str) -> bool:
+    return bool(deal_words.known("stage", "", cell) or deal_words.likely(cell))
 
 
 def _is_date(cell: str) -> bool:

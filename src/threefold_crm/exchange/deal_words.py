@@ -51,16 +51,18 @@ _NAMES: Final = {
     "|new|neu|nouveau|nuevo|nuovo|novo|nieuw",
 }
 _OPEN: Final = "open|offen|ouverte?|abiert[oa]|apert[oa]|abert[oa]|pending|inprogress|onhold"
+RESULT_WORDS: Final = f"{_WON}|{_LOST}"
 _STATE_CODES: Final = {"0": "open", "1": "won", "2": "lost"}  # of Dynamics
 _POSITION: Final = re.compile(r"^\d{1,2}(?![\d%])|\(\d{1,3} ?%\)$")  # as in "3 - Proposal (60%)"
 # The last word of a column of yes and no, with the meanings of yes and of no.
 _FLAGS: Final = {_WON: ("won", "not_won"), _LOST: ("lost", "not_lost"), _CLOSED: ("closed", "open")}
-_BEFORE_FLAG: Final = "(?:hs|deal|opportunity|stage|ist?|closed)*"
+_BEFORE_FLAG: Final = f"(?:hs|deal|opportunity|stage|ist?|esta?|e|and|und|et|y|{_CLOSED})*"
 # The words from which an unknown name gets a suggestion. The first match counts.
 _HINTS: Final = {
     "": r"\b(?:yet|be|noch|almost|nearly|awaiting|pending|back)\b",
-    "lost": rf"\b(?:{_LOST}|declined|rejected|refused|abandoned|dead|abgelehnt|not qualified|not interested)\b",
-    "won": rf"^(?:(?:contract|offer|quote|order|closed) )?(?:{_WON}|signed|accepted|paid|invoiced|sold)\b",
+    "lost": rf"\b(?:{_LOST}|declined|rejected|refused|abandoned"
+    r"|dead|abgelehnt|unsuccessful|not (?:qualified|interested))\b",
+    "won": rf"^(?:(?:contract|offer|quote|order|closed) )?(?:{_WON}|signed|accepted|paid|invoiced|sold|successful)\b",
 }
 
 

@@ -59,6 +59,7 @@ UNKNOWN_CURRENCY: Final = RowError(0, "currency", "the file does not name the cu
 _LACKS_CURRENCY: Final = "verdict = 'create' AND value_cents > 0 AND currency IS NULL"
 _DEAL_NOTES: Final = {
     "the amount has no currency and is read as EUR; the option `currency` names another one": _LACKS_CURRENCY,
+    "the stage is missing; the deal is a lead": "verdict = 'create' AND stage IS NULL",
     "the amount is missing; the deal is worth 0.00": "verdict = 'create' AND value_cents IS NULL",
     "the deal is won, but its close date is missing or in the future; the damage estimate leaves it out": (
         "verdict = 'create' AND stage = 'won' AND coalesce(close_on > current_date, true)"

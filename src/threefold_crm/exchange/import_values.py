@@ -96,6 +96,7 @@ class RowReader:
         self._fields = import_rules.targets(reading.kind)
         self._shown = shown
         self._labels: dict[str, str] = {}
+        self._read_from: dict[str, int] = {}  # the column of each field's latest value
         self._steps: list[tuple[str, int, Callable[[str], Any]]] = []
         for target in dict.fromkeys(
             each for each in reading.columns if each not in ("", *OPT_OUTS, *deal_words.TOPICS)
@@ -199,6 +200,7 @@ class RowReader:
                 continue
             if value is not None and value != "":
                 values[target] = value
+                self._read_from[target] = at
         faults += self.consent.read(number, cells, values)
         if self._reading.kind.name == "deals":
             faults += self._stages.read(number, cells, values)
@@ -380,7 +382,8 @@ class RowReader:
             return None
         if not values.get("currency"):
             signed = amount.currencies if amount else ()
-            named = import_words.currencies_in(self.label(f"{target}_cents"))
+            at = self._read_from[target if amount else f"{target}_cents"]
+            named = import_words.currencies_in(self._reading.header[at])
             agreed = [each for each in signed if each in named]
             values["currency"] = self._one_currency(agreed or signed or named)
         if amount and not amount.fits(values["currency"] or ""):

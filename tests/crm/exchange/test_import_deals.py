@@ -50,6 +50,11 @@ async def saved(env: Api, field: str) -> str:
             "close_on",
             "2020-01-02 2030-01-01",
         ),
+        (deals("Stage,Ist abgeschlossen und gewonnen", "Demo,wahr", "Demo,falsch"), "stage", "won proposal"),
+        (deals("Stage,Está cerrado perdido", "Demo,true"), "stage", "lost"),
+        (deals("Stage,Verdict,Lost Reason", "Won,Won,Price", "Lost,Lost,Price"), "stage", "won lost"),
+        (deals("Stage,Close date,Visit", "Won,2020-01-02,", "Lead,,2030-01-01"), "close_on", "2020-01-02 None"),
+        (deals("Actual revenue (USD),Est. revenue (GBP)", "5,4", ",4"), "currency", "USD GBP"),
         (deals("Stage,lead_value", "Won,800"), "value_cents", "80000"),
         (deals("Stage,Probability,Pipeline ID,Create Date", "Won,80,7,2020-01-02"), "close_on", "None"),
     ],
@@ -86,7 +91,16 @@ async def test_each_stage_of_many_pipelines_has_its_own_answer(env: Api) -> None
         (deals("Expected close date,Signed", "2030-01-01,24 Mar 2020"), "close_on", "close_on", "2020-03-24"),
         (deals("Stage,Volumen", "Won,800"), "value", "value_cents", "80000"),
         (deals("Amount,Contract total", "5,9", ",8", "0,7"), "value", "value_cents", "500 800 700"),
-        (deals("Amount,Ccy", "5,CHF"), "currency", "currency", "CHF"),
+        (
+            deals("Étape,Date de clôture prévue,Gain", "Gagné,2026-01-01,24/03/2020"),
+            "close_on",
+            "close_on",
+            "2020-03-24",
+        ),
+        (deals("Stage,Pipeline value", "Won,800"), "value", "value_cents", "80000"),
+        (deals("Amount,Ccy", "5,CHF", "5,usd"), "currency", "currency", "CHF USD"),
+        (deals("Stage,Closed,Verdict", "Demo,yes,Won"), "outcome", "stage", "won"),
+        (deals("Stage,Lost Reason", "Demo,Price", "Demo,"), "outcome", "stage", "lost proposal"),
         (deals("Amount,Column", "5,Proposal"), "stage", "stage", "proposal"),
         (deals("Stage,Verdict", "Demo,Won"), "outcome", "stage", "won"),
     ],
@@ -101,6 +115,24 @@ async def test_an_unused_column_is_asked_about(env: Api, file: str, question: st
         if await saved(env, field):
             break
     assert await saved(env, field) == expected
+
+
+@pytest.mark.parametrize(
+    ("file", "question"),
+    [
+        (deals("Amount,Steg", "5,Vunnen"), "stage"),
+        (deals("Amount,List", "5,Offer declined"), "stage"),
+        (deals("Stage,State", "Demo,Unsuccessful"), "outcome"),
+        (deals("Stage,Auftrag gewonnen", "Demo,ja"), "outcome"),
+    ],
+)
+async def test_a_column_of_unknown_stages_or_results_is_asked_about(env: Api, file: str, question: str) -> None:
+    assert list((await send(env, "deals", file)).json()["fields"]) == [question]
+
+
+async def test_deals_without_a_stage_are_counted(env: Api) -> None:
+    answer = await send(env, "deals", deals("Stage,Amount", "Lead,5", ",5"), dry_run="true")
+    assert "1 row, the stage is missing" in " ".join(answer.json()["notes"])
 
 
 async def test_a_date_that_only_late_rows_have_is_asked_about(env: Api) -> None:
