@@ -88,6 +88,15 @@ def has_message(mail: Mail) -> bool:
     return bool(_messages(mail.files)) or _announces_forward(mail.text.split("\n"))
 
 
+def quoted_authors(mail: Mail) -> list[str]:
+    """Return the authors of the messages whose header lines are in the text, whatever the subject says.
+
+    Without a line that announces it, a forward with a subject of its own looks like a reply.
+    """
+    lines = parser.content_of(mail.raw).text.split("\n")
+    return [each.author.address for each in inline_in(lines, "Fwd:", Person(mail.sender_name, mail.sender))]
+
+
 def authors(mail: Mail) -> set[str]:
     """The addresses in From of all messages within a forward, also an unclear one. An empty one means a name alone."""
     lines = [_bare(each) for each in parser.content_of(mail.raw).text.split("\n")]

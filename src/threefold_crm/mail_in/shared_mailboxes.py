@@ -37,10 +37,20 @@ async def forwarder_of(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Fo
     has_subject = bool(quotes.FORWARD_SUBJECT.match(mail.subject))
     if screening.is_from_own_site(mail.sender, mail.reply_to, own_addresses):  # this can be a contact form
         if not has_subject:
-            return None
+            originals = await asyncio.to_thread(forwards.originals, mail)
+            return forwarder if any(each.sender == mail.reply_to for each in originals) else None
         names_author = mail.reply_to in await asyncio.to_thread(forwards.authors, mail)
         return forwarder if names_author else Forwarder.UNCLEAR
-    return forwarder if has_subject or await asyncio.to_thread(forwards.has_message, mail) else None
+    if has_subject or await asyncio.to_thread(forwards.has_message, mail):
+        return forwarder
+    return Forwarder.UNCLEAR if await asyncio.to_thread(_quotes_outsider, mail, own_addresses) else None
+
+
+def _quotes_outsider(mail: Mail, own_addresses: Collection[str]) -> bool:
+    """Decide whether the text contains the message of a person outside the company."""
+    ours = [mail.sender, *own_addresses]
+    others = (each for each in forwards.quoted_authors(mail) if not screening.is_own_address(each, ours))
+    return any(not lists.is_within(lists.domain_of(each), map(lists.domain_of, ours)) for each in others)
 
 
 async def _owner_of(tx: Tx, address: str, own_addresses: Collection[str]) -> Forwarder | None:

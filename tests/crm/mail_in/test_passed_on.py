@@ -285,7 +285,7 @@ async def test_the_original_outlives_an_edit(desk: Crm, edited: str) -> None:
     assert await has_source(desk, raw)
 
 
-@pytest.mark.parametrize("form", ["inline", "own subject", "attached", "reply-to", "spam"])
+@pytest.mark.parametrize("form", ["inline", "own subject", "attached", "reply-to", "both", "spam"])
 @pytest.mark.parametrize("mailbox", ["orders@example.org", "desk@shop.example.org"])
 async def test_a_shared_mailbox_forwards_like_an_employee(desk: Crm, mailbox: str, form: str) -> None:
     author = address()
@@ -294,6 +294,7 @@ async def test_a_shared_mailbox_forwards_like_an_employee(desk: Crm, mailbox: st
         "own subject": {"subject": "For you"},
         "attached": {"text": "Between us.", "subject": "For you", "files": [attached]},
         "reply-to": {"Reply_To": author},
+        "both": {"subject": "For you", "Reply_To": author},
         "spam": {"X_Spam_Flag": "yes", "To": "alias@example.net"},
     }
     raw = message(**{"text": forward_of(author), "sender": mailbox, "subject": "Fwd: A"} | differences.get(form, {}))
@@ -305,6 +306,22 @@ async def test_a_shared_mailbox_forwards_like_an_employee(desk: Crm, mailbox: st
     notes = await desk.pg.sql("SELECT internal, body FROM crm.interactions WHERE query_id = %s", [filed.record_id])
     assert notes == [(True, f"{mailbox} forwarded this e-mail:\n\nBetween us.")]
     assert await count(desk, "contacts WHERE email = %s", mailbox) == 0
+
+
+@pytest.mark.parametrize("subject", ["For you", "VS: Toner", "RE: FW: Toner"])
+async def test_a_forward_that_nothing_announces_makes_no_mailbox_the_customer(desk: Crm, subject: str) -> None:
+    def quoting(author: str, mailbox: str) -> bytes:
+        headers = f"From: Odd <{author}>\nSent: 31 December 2026 13:37\nTo: {mailbox}\nSubject: Toner"
+        return message(f"Between us.\n\n{headers}\n\nIt leaks.", sender=mailbox, subject=subject)
+
+    author = address()
+    raw = quoting(author, "export@example.org")
+    assert (await deliver(desk.database, raw)).outcome is Outcome.SET_ASIDE
+    filed = await file_anyway(desk, raw, author)
+    assert await customer_of(desk, filed) == author
+    assert "Between us." not in (await desk.get("queries", filed.record_id))["body"]
+    reply = await deliver(desk.database, quoting(OWN, "caretaker@example.org"))
+    assert await customer_of(desk, reply) == "caretaker@example.org"
 
 
 async def test_a_shared_mailboxs_forward_to_an_issue_is_a_note_and_makes_no_contact(desk: Crm) -> None:
