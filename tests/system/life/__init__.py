@@ -5,7 +5,8 @@ chosen, and which steps are possible. `history` knows what clients were told, an
 
 `person`, `store_steps`, `switch_steps` and `recovery` take the steps in a `world` of machines, each with the
 `application`. `changes` has the steps in which a running system changes, and waits for their `findings`.
-`checks` follows every step. `run` plays a life and shrinks it.
+`desk_steps` connects and checks an emergency `desk`. `checks` follows every step.
+`run` plays a life and shrinks it.
 
 A `machine` is a set of namespaces. Its commands, and their children, come from the `fork_server` of a build
 (`software`). Unlike tests/support/forked.py, that server also runs released builds, and forks into any machine.

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from tests.support.waiting import HANG_S, Failed, delay_thread
-from tests.system.life import recovery
+from tests.system.life import desk_steps, recovery
 from tests.system.life.application import Commit
 from tests.system.life.history import Moment
 from tests.system.life.situation import Role
@@ -28,6 +28,8 @@ def after(world: World, step: Step) -> None:
             _check_other_site(world, world.sites[name], step)
     if situation.production in running:
         _check_production(world, world.production, step)
+    if situation.has_desk:
+        desk_steps.check(world)
     waiting_commits(world)
 
 

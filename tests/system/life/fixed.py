@@ -44,4 +44,8 @@ EXTRA = {
     "owner-after-upgrade": "begin a released; upgrade a; copy_database a",
     "new-cluster": "begin a; move_by_dump a; lose_segments a; destroy a; recover b; protect b",
     "machine-changes": "begin a; break_alerts a; jump_clock a; fill_disk a",
+    "emergency-desk": """
+        begin a; connect_desk a; clone b; boot b; recover c; rehearse c; cut a; off b; off c
+        recover d; protect d; reconnect a; destroy d; off a; boot a; recover e; protect e
+    """,
 }

@@ -27,12 +27,14 @@ from tests.system.life.fork_server import CLOCK_AHEAD
 from tests.system.life.software import Software
 
 DISK = "/media"  # where a machine sees its disk
+RESULT = '{"type": "result"'
 # The first process collects orphans. When its input is closed, it ends, and the kernel kills all others.
 _BOOT = f"""
 mount --bind "$1" {DISK}; cd {DISK}; hostname "$2"; ip link set lo up
 mount -t tmpfs run /run; mkdir -m 1777 /run/postgresql
 cat /proc/sys/kernel/random/uuid >/run/boot_id; mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
 if [ -d locales ]; then mount --bind locales/ /usr/lib/locale; fi
+if [ -f "$3" ]; then mount --bind "$3" /etc/hosts; fi
 echo ready; exec env --ignore-signal=CHLD cat
 """
 _numbers = itertools.count(1)
@@ -98,6 +100,8 @@ class Machine:
         self.commit = software.commit
         self._hardware_address = f"02:00:00:00:00:{number:02x}"
         self._logs = home / "logs"
+        self._hosts = home / "hosts"
+        self._authority = home / "authority.pem"
         self._switch = switch
         self._line = ""
         self._first_pid = 0
@@ -106,9 +110,14 @@ class Machine:
         (self.disk / "tmp").mkdir(parents=True)
         (self.disk / "tmp").chmod(0o1777)
 
+    def publish(self, host: str, certificate: bytes) -> None:
+        """Gives this machine the life's one public name. Machines resolve and trust it from their next boot on."""
+        self._hosts.write_text(f"127.0.0.1 localhost\n{self.address} {host}\n")
+        self._authority.write_bytes(certificate)
+
     def power_on(self, *, connected: bool = True) -> None:
         unshare = ["unshare", "--net", "--uts", "--ipc", "--pid", "--fork", "--mount-proc"]
-        command = [*unshare, "sh", "-ec", _BOOT, "boot", self.disk, self.name]
+        command = [*unshare, "sh", "-ec", _BOOT, "boot", self.disk, self.name, self._hosts]
         self._power = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self._power.stdout.readline() == b"ready\n"
         self._first_pid = psutil.Process(self._power.pid).children()[0].pid
@@ -209,6 +218,8 @@ class Machine:
             "SSL_CERT_FILE": os.environ.get("SSL_CERT_FILE", ""),
             RUN_FOLDER: str(self.software.home),
         }
+        if self._authority.exists():
+            environment["SSL_CERT_FILE"] = str(self._authority)
         log = self._logs / f"{next(_numbers):05}-{self.name}-{name}.log"
         self._commands.append(Command(command, log, environment | variables))
         return self._commands[-1]

@@ -11,14 +11,14 @@ from datetime import datetime
 
 from tests.support.postgres.cluster import SUPERUSER
 from tests.support.waiting import delay_thread
-from tests.system.life import checks, findings, recovery, store_steps, switch_steps
+from tests.system.life import checks, desk_steps, findings, recovery, store_steps, switch_steps
 from tests.system.life.changes import at_stores, in_application, on_machine
 from tests.system.life.history import Moment, Point, Recovered, faults_of
-from tests.system.life.machine import DISK, Command, copy_folder
+from tests.system.life.machine import DISK, RESULT, Command, copy_folder
 from tests.system.life.situation import Role
 from tests.system.life.software import SLOT_LIMIT_MB
 from tests.system.life.steps import CHANGES, Step
-from tests.system.life.world import MAX_WAIT_S, RESULT, UP, Site, World
+from tests.system.life.world import MAX_WAIT_S, UP, Site, World
 
 _UP_AS_ADMIN = f"{UP} --admin {SUPERUSER}"
 _ARCHIVED_FILES = 1010  # --files-later restores a set of up to 1,000 files before the start
@@ -143,6 +143,11 @@ class Person:
         site.threefold(f"records undo {transaction} --table documents --role {SUPERUSER} --apply").result()
         content = site.history.content
         site.history.points.append(Point(replace(content, rows={**content.rows, name: text}), returned=True))
+
+    def connect_desk(self, site: Site) -> None:
+        """Sets up an emergency desk on a machine of its own, and connects production to it."""
+        self._until_protected()
+        desk_steps.connect(self._world, site)
 
     def cut(self, site: Site) -> None:
         site.machine.set_line(connected=False)

@@ -21,7 +21,8 @@ _CAN_START = "application_can_start"
 def prepare(world: World, site: Site) -> None:
     """Takes the sheet's first step on a new machine."""
     site.machine.power_on()
-    world.init(site, "--from-stores")
+    desk = world.desk.sheet_option if world.desk else ""
+    world.init(site, f"--from-stores {desk}")
 
 
 def interrupt(site: Site, words: str, lines: int | None = None) -> None:

@@ -49,6 +49,7 @@ class Situation:
     released: bool = False  # the released build runs, which cannot tell two primaries apart
     has_archive: bool = False
     has_sftp: bool = False
+    has_desk: bool = False
     disasters: int = 0
 
     def having(self, *roles: Role) -> list[str]:
@@ -107,6 +108,7 @@ class Situation:
             **dict.fromkeys(CHANGES, can_change),
             **dict.fromkeys(("overwrite", "fill_stores"), can_change and not self.has_sftp),
             "unmount_disk": can_change and self.has_sftp,
+            "connect_desk": can_change and len(self.sites) == 1 and not self.has_desk,
             "work": site.running and site.role not in {Role.REPLACED, Role.STALE} and (self.limited or leads),
             "damage": leads and not site.lacks_files,
             "idle": site.running,
@@ -195,6 +197,8 @@ class Situation:
                 site.has_image = step.verb == "image"
             case "finish_files":
                 site.lacks_files = False
+            case "connect_desk":
+                self.has_desk = True
             case "upgrade":
                 self.released = False
 

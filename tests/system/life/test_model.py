@@ -16,6 +16,7 @@ from tests.system.life.situation import possible
 from tests.system.life.steps import CHANGES, parse, written
 
 _VERBS = {*WEIGHTS, *CHANGES, "begin", "destroy", "idle", "protect", "rehearse"}
+_ONLY_IN_FIXED_LIVES = {"connect_desk"}
 _FIRST = Content(frozenset({1}), {"old": "1"}, {"old": "1"})
 _PROMISED = Content(frozenset({1, 2}), {"offer": "2"}, {"offer": "2"})
 _UNPROTECTED = Content(frozenset({1, 2, 3}), {"offer": "3"}, {"offer": "3"})
@@ -33,7 +34,7 @@ def test_random_lives_are_repeatable_and_have_two_disasters_and_every_kind_of_st
 def test_the_fixed_lives_are_possible_and_have_every_kind_of_step() -> None:
     lives = [parse(text) for text in (IN_EVERY_RUN | EXTRA).values()]
     assert [possible(steps) for steps in lives] == lives
-    assert {step.verb for steps in lives for step in steps} == _VERBS
+    assert {step.verb for steps in lives for step in steps} == _VERBS | _ONLY_IN_FIXED_LIVES
 
 
 def test_the_model_imports_nothing_of_the_product() -> None:

@@ -17,15 +17,16 @@ from botocore.config import Config
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import HANG_S, Failed, delay_thread
 from tests.system.life.application import Application, Commit
+from tests.system.life.desk import Desk
 from tests.system.life.history import History, Moment
-from tests.system.life.machine import DISK, Command, Machine
+from tests.system.life.machine import DISK, RESULT, Command, Machine
 from tests.system.life.situation import Situation
 from tests.system.life.software import RELEASED, Software
 from tests.system.life.steps import SFTP_STORE, Step
 
 MAX_WAIT_S = 5
-RESULT = '{"type": "result"'
 UP = f"up {DISK}/dr"
+_DESK_NUMBER = 254  # the last address of the network; sites count up from 2
 _PREFIX = "t/shop/"
 _PASSPHRASE = "the passphrase of the test of a whole life"
 
@@ -231,6 +232,9 @@ class World:
         self.recoveries = 0
         (home / "logs").mkdir()
         self.stores = Stores(Machine("stores", home, software, 1))
+        self.desk: Desk | None = None
+        if any(step.verb == "connect_desk" for step in steps):
+            self.desk = Desk(Machine("desk", home, software, _DESK_NUMBER, self.stores.machine))
 
     @property
     def production(self) -> Site:
@@ -269,4 +273,6 @@ class World:
     def close(self) -> None:
         for site in self.sites.values():
             site.power_off()
+        if self.desk:
+            self.desk.close()
         self.stores.close()
