@@ -31,6 +31,10 @@ _WITHOUT_EFFECT: Final = re.compile(r"([#;].*|export([ \t]+\w+)+)?")
 _OPENING_QUOTE: Final = re.compile(r"""(?:export[ \t]+)?(\w+)[ \t]*=[ \t]*['"]""", re.ASCII)
 _ESCAPE_IN_QUOTES: Final = re.compile(r'\\(?:(["\\`$])|\n)')
 _BARE_ESCAPE: Final = re.compile(r"\\(?:[\r\n]|(.))")
+_SUBSTITUTION: Final = re.compile(r"\$[\w{(]|`")
+_FURTHER_STATEMENT: Final = re.compile(r";|&&|[ \t]\w+=")
+_LATER_EXPORT: Final = re.compile(r";[ \t]*export[ \t]")
+_COMMENT_AFTER_OTHER_SPACE: Final = re.compile(r"\s#")
 _TYPOGRAPHIC_QUOTES: Final = tuple("\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb")
 
 
@@ -66,12 +70,23 @@ def _assignment(number: int, found: re.Match[str], *, for_systemd: bool) -> Line
         return replace(line, fault=fault)
     if found["single"] is not None:
         return replace(line, value=found["single"])
+    if not for_systemd and _needs_shell(found):
+        line = replace(line, fault="needs a shell: it has a substitution, or more than one assignment")
     if found["double"] is not None:
         return replace(line, value=_ESCAPE_IN_QUOTES.sub(r"\1", found["double"]))
     value = found["bare"].rstrip(" \t")
     if for_systemd and "\\" in value:
         return replace(line, value=_BARE_ESCAPE.sub(r"\1", value))
-    return replace(line, value=value, fault=_fault_without_quotes(value))
+    return replace(line, value=value, fault=line.fault or _fault_without_quotes(value))
+
+
+def _needs_shell(found: re.Match[str]) -> bool:
+    """Decide whether a line is written for a shell, which would give the variable another value."""
+    bare = found["bare"] or ""
+    if not found["export"]:
+        return bool(_LATER_EXPORT.search(bare))
+    unescaped = _ESCAPE_IN_QUOTES.sub("", found["double"] or bare)
+    return bool(_SUBSTITUTION.search(unescaped) or _FURTHER_STATEMENT.search(bare))
 
 
 def _fault_for_systemd(found: re.Match[str]) -> str:
@@ -89,7 +104,7 @@ def _fault_without_quotes(value: str) -> str:
         return "has a backslash outside quotes"
     if value.startswith(_TYPOGRAPHIC_QUOTES):
         return "has typographic quotes"
-    if stripped(value) != value:
+    if stripped(value) != value or _COMMENT_AFTER_OTHER_SPACE.search(value):
         return "has an invisible character at an end of its value"
     return ""
 
