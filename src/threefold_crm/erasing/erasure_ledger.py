@@ -74,8 +74,9 @@ class ErasureLedger:
 
     is_stored = False
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, lacks_keys: bool = False) -> None:
         self.path = path
+        self.lacks_keys = lacks_keys  # the settings have stores, but this process cannot read them
         self.fetched: list[Entry] = []  # entries of the stores that the file may lack
         self.replaying = asyncio.Lock()  # two tasks must not repeat the same erasure
 

@@ -42,7 +42,7 @@ def ledger_of(settings: CrmSettings, config: Path, warn: Callable[[str], None]) 
             keys.keyring_from(whole)
     except ThreefoldError as error:
         warn(f"the erasure ledger in the stores is neither read nor written, only {path}: {error.message}")
-        return ErasureLedger(path)
+        return ErasureLedger(path, lacks_keys=True)
     return StoredLedger(path, lambda: open_parts(load(config)))
 
 

@@ -28,6 +28,12 @@ async def is_current(connection: Connection) -> bool:
     return await cursor.fetchone() is not None
 
 
+async def is_outdated(connection: Connection) -> bool:
+    """Decide whether this database has had the stored ledger, but not since its last recovery or promotion."""
+    cursor = await connection.execute("SELECT name FROM edge.settings WHERE starts_with(name, %s)", [_PREFIX])
+    return await cursor.fetchone() is not None and not await is_current(connection)
+
+
 async def renew(tx: Tx) -> None:
     """Set the mark in a transaction of its own. Its loss does no harm, so that commit waits for no store."""
     if not await is_current(tx.connection):

@@ -49,6 +49,8 @@ async def read_ledger(database: Database, ledger: ErasureLedger) -> bool:
 
     Raises Unavailable instead if a recovery may have restored an erased customer in this database.
     """
+    if ledger.lacks_keys and not ledger.path.exists():
+        await _refuse_recovered(database, ledger)
     try:
         await ledger.fetch()
     except ThreefoldError as error:
@@ -62,6 +64,17 @@ async def read_ledger(database: Database, ledger: ErasureLedger) -> bool:
         log_event("cannot read the erasure ledger in the stores", level="warning", reason=error.message)
         return False
     return True
+
+
+async def _refuse_recovered(database: Database, ledger: ErasureLedger) -> None:
+    """Keep a process that has neither the stores nor the file from using a recovered database."""
+    async with database.read() as connection:
+        if await ledger_mark.is_outdated(connection):
+            raise Unavailable(
+                "this recovered database may show erased customers, and the CRM lacks the stores' keys",
+                hint=f"provide the key that the warning names, or copy the erasure ledger to {ledger.path}; "
+                "if nobody was ever erased, create that file empty",
+            )
 
 
 async def refuse_restored_customers(database: Database, ledger: ErasureLedger) -> None:

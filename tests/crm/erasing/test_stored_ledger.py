@@ -123,6 +123,8 @@ async def test_an_erasure_survives_the_loss_of_the_site_and_a_store(place: Path)
         await here.recover("--to", before)
         assert await names_in(here.primary) == {"Odd Vik", "Eva Lund"}
         assert "erased later" in (await here.refused("crm", "serve", "--read-only"))["error"]
+        without_key = {"THREEFOLD_KEYS__MASTER": "file:lost.key"}
+        assert "lacks the stores' keys" in (await here.refused("crm", "serve", env=without_key))["error"]
 
         second.kill()  # the emptied store and one other are no quorum
         assert "cannot read the erasure ledger" in (await here.refused("crm", "serve"))["error"]
