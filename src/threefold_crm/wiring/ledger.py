@@ -43,7 +43,7 @@ def ledger_of(settings: CrmSettings, config: Path, warn: Callable[[str], None]) 
     except ThreefoldError as error:
         warn(f"the erasure ledger in the stores is neither read nor written, only {path}: {error.message}")
         return ErasureLedger(path, lacks_keys=True)
-    return StoredLedger(path, lambda: open_parts(load(config)))
+    return StoredLedger(path, lambda: open_parts(load(config), two_suffice=True))
 
 
 class StoredLedger(ErasureLedger):

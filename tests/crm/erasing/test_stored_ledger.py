@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -200,3 +201,24 @@ async def test_the_ledger_outlasts_prune_an_emptied_store_and_a_new_key() -> Non
             assert await rotation.ended() == 0, rotation.output
         assert await crm.erase(crm.eva) == 200
         assert await crm.stored() == {crm.odd, crm.eva}
+
+
+@pytest.mark.extra
+async def test_a_crm_whose_settings_lack_a_new_store_uses_the_other_two() -> None:
+    async with company() as (crm, server):
+        here = crm.here
+        protecting = here.processes[0]
+        protecting.signal(signal.SIGTERM)
+        await protecting.ended()
+        port = here.ports["S4"] = (await here.add_store("S4")).port
+        new_store = f'url = "s3://crm-dr/threefold"\nendpoint = "http://127.0.0.1:{port}"\nreplaces = "S3"'
+        here.config = here.configure(stores={"S4": new_store}, to="draas.toml")
+        await here.protect()
+        await here.done("store", "replace", "S3")
+        assert await crm.erase(crm.odd) == 200
+        assert await crm.stored() == {crm.odd}
+        crm.file.unlink()
+        here.config = here.home / "threefold.toml"
+        server.kill()
+        await crm.serve()
+        assert str(crm.odd) in crm.file.read_text()
