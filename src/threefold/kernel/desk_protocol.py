@@ -77,7 +77,7 @@ class DeskState:
 class FeedResult:
     """What a feed has changed at the desk. All numbers but ``orders_changed`` count customers.
 
-    If ``question`` is set, the feed would remove so much that a person has to agree. Only its blocks are then saved.
+    ``question`` completes "the feed would", if it removes or blocks so many that a person has to agree first.
     """
 
     added: int = 0
@@ -85,6 +85,7 @@ class FeedResult:
     blocked: int = 0
     removed: int = 0
     erased: int = 0
+    kept_out: int = 0  # the desk has erased them, and the application has not
     orders_changed: int = 0
     question: str = ""
 

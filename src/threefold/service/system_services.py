@@ -39,11 +39,11 @@ CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
 _STORES: Final = ("system", "keys", "store")
 # role: (description, command, the sections whose secrets it reads)
 _ROLES: Final = {
-    Role.PROTECT: ("DRaaS server", "protect --wait", (*_STORES, "alerts")),
+    Role.PROTECT: ("DRaaS server", "protect --wait", (*_STORES, "alerts", "desk")),
     Role.GUARD: ("guard", "guard", (*_STORES, "alerts")),
     Role.FILES: ("files agent", "files run", (*_STORES, "files", "alerts")),
     Role.STORES: ("local storage servers", "up --stores-only", _STORES),
-    Role.UP: ("database and all its servers", "up", (*_STORES, "files", "alerts", "crm", "records")),
+    Role.UP: ("database and all its servers", "up", (*_STORES, "files", "alerts", "crm", "records", "desk")),
     Role.STANDBY: ("standby agent", "standby", (*_STORES, "alerts")),
     Role.SENTINEL: ("sentinel", "sentinel", (*_STORES, "alerts")),
     Role.SOURCE: ("copy of the managed database", "source run", ("system", "source")),

@@ -10,11 +10,12 @@ from __future__ import annotations
 from typing import Final
 from uuid import UUID
 
+from threefold_crm.erasing.erasure import CLEARED_NAME
 from threefold_crm.request_context import Connection, Tx
 
-_NAME: Final = "Removed by the feed"
 _ISSUES: Final = """
-    SELECT contact_id, account_id FROM crm.queries UNION ALL SELECT contact_id, account_id FROM crm.requests"""
+    SELECT contact_id, account_id FROM crm.queries UNION ALL SELECT contact_id, account_id FROM crm.requests
+    UNION ALL SELECT contact_id, account_id FROM crm.interactions WHERE created_by IS NOT NULL"""
 _IS_ERASED: Final = "k.contact_id IN (SELECT contact_id FROM crm.erasures)"
 # An open incident needs the addresses of its notices, so that none is sent twice.
 _IS_DUE: Final = f"""
@@ -28,13 +29,13 @@ _ERASED_WITH_ID: Final = f"source_id IS NOT NULL AND {_IS_ERASED}"
 _ANY_DUE: Final = f"""
     SELECT FROM crm.desk_customers k WHERE {_IS_DUE} UNION SELECT FROM crm.desk_customers k WHERE {_ERASED_WITH_ID}"""
 _OF_CONTACTS: Final = (
-    f"""UPDATE crm.contacts SET full_name = '{_NAME}', email = '', phone = '', other_phones = '{{}}', role = '',
+    f"""UPDATE crm.contacts SET full_name = '{CLEARED_NAME}', email = '', phone = '', other_phones = '{{}}', role = '',
         account_id = NULL, deleted_at = coalesce(deleted_at, now()) WHERE id = ANY(%s)""",
     """UPDATE crm.outgoing_mail SET to_address = contact_id || '@invalid.example', to_name = '', subject = '',
         body = '', error = CASE state WHEN 'cancelled' THEN error ELSE '' END WHERE contact_id = ANY(%s)""",
 )
 _UNUSED_ACCOUNTS: Final = f"""
-    UPDATE crm.accounts a SET name = '{_NAME}', city = '', country = '', deleted_at = now()
+    UPDATE crm.accounts a SET name = '{CLEARED_NAME}', city = '', country = '', deleted_at = now()
     WHERE crm.is_fed(a.id) AND a.deleted_at IS NULL
       AND NOT EXISTS (SELECT FROM crm.contacts c WHERE c.account_id = a.id AND c.id NOT IN (
           SELECT contact_id FROM crm.erasures))

@@ -36,11 +36,19 @@ _LOSSES: Final = f"""
         (SELECT count(*) FROM crm.deals d WHERE {_FED_DEAL}) AS orders,
         (SELECT count(*) FROM crm.deals d WHERE {_FED_DEAL}
             AND NOT EXISTS (SELECT FROM fed_orders f WHERE f.id = d.id)) AS orders_lost"""
+_NEW_BLOCKS: Final = """
+    SELECT count(*) FILTER (WHERE f.blocked) AS blocked, count(*) AS reachable FROM fed_customers f
+    LEFT JOIN crm.contacts c ON c.id = f.contact_id WHERE c.do_not_contact IS NOT TRUE AND NOT f.erased"""
 _BLOCK: Final = f"""
     UPDATE crm.contacts c SET do_not_contact = true, do_not_contact_source = '{opt_outs.FEED}'
     FROM fed_customers f WHERE f.contact_id = c.id AND f.blocked AND NOT c.do_not_contact"""
+# A person who had called the desk before the application knew them has a second contact.
 _ERASED: Final = """
-    SELECT contact_id, k.is_gone FROM fed_customers JOIN crm.desk_customers k USING (contact_id) WHERE erased"""
+    WITH erased AS (SELECT k.* FROM fed_customers f JOIN crm.desk_customers k USING (contact_id) WHERE f.erased)
+    SELECT contact_id, NOT is_gone AS is_present, true AS is_fed FROM erased
+    UNION SELECT c.id, false, false FROM crm.contacts c JOIN erased e ON crm.desk_hash(lower(full_name)) = name_hash
+    WHERE NOT crm.is_fed(c.id) AND (crm.desk_hash(lower(email)) = address_hash OR crm.desk_hash(phone) = phone_hash)
+    ORDER BY is_fed"""
 _ACCOUNTS: Final = f"""
     INSERT INTO crm.accounts (id, name, city, country)
     SELECT * FROM (
@@ -55,7 +63,7 @@ _ADD: Final = f"""
     INSERT INTO crm.contacts (id, {_FIELDS}, do_not_contact, do_not_contact_source)
     SELECT f.contact_id, {_VALUES}, f.blocked, CASE WHEN f.blocked THEN '{opt_outs.FEED}' END FROM fed_customers f
     WHERE NOT EXISTS (SELECT FROM crm.contacts c WHERE c.id = f.contact_id) ORDER BY f.contact_id"""
-# A contact that an employee has deleted or merged at the desk is not marked as gone, and so stays in the bin.
+# A contact that an employee has deleted at the desk is not marked as gone, and so stays in the bin.
 _RETURN: Final = f"""
     UPDATE crm.contacts c SET ({_FIELDS}, deleted_at) = ({_VALUES}, NULL)
     FROM fed_customers f JOIN crm.desk_customers k USING (contact_id) WHERE c.id = f.contact_id AND k.is_gone"""
@@ -69,9 +77,10 @@ _REMEMBER: Final = f"""
     SELECT {_KNOWN} FROM fed_customers EXCEPT SELECT {_KNOWN} FROM crm.desk_customers WHERE NOT is_gone
     ON CONFLICT (contact_id) DO UPDATE SET (source_id, name_hash, address_hash, phone_hash, is_gone)
         = (excluded.source_id, excluded.name_hash, excluded.address_hash, excluded.phone_hash, false)"""
-_REMOVE: Final = f"""
-    WITH gone AS (UPDATE crm.desk_customers k SET is_gone = true WHERE {_PRESENT} AND {_NOT_SENT} RETURNING contact_id)
-    UPDATE crm.contacts c SET deleted_at = coalesce(deleted_at, now()) FROM gone WHERE c.id = gone.contact_id"""
+_MARK_GONE: Final = f"UPDATE crm.desk_customers k SET is_gone = true WHERE {_PRESENT} AND {_NOT_SENT}"
+_DELETE_GONE: Final = """
+    UPDATE crm.contacts c SET deleted_at = now() FROM crm.desk_customers k
+    WHERE k.contact_id = c.id AND k.is_gone AND c.deleted_at IS NULL"""
 _OF_DEAL: Final = "id, name, contact_id, account_id, value_cents, currency, close_on, stage"
 _SAVE_ORDERS: Final = f"""
     INSERT INTO crm.deals ({_OF_DEAL})
@@ -96,12 +105,14 @@ async def mark_applied(tx: Tx, digest: str) -> None:
     await tx.connection.execute(statement, [digest, digest])
 
 
-async def apply(tx: Tx, body: bytes, digest: str, *, may_remove: bool) -> tuple[FeedResult, list[UUID]]:
+async def apply(tx: Tx, body: bytes, digest: str, *, is_agreed: bool) -> tuple[FeedResult, list[UUID]]:
     """Apply a feed, and return what has changed, with the contacts that the caller has to erase. Raises BadInput."""
     await _run(tx, _BEGIN)
-    await staging.load(tx, body, digest)
-    blocked = await _run(tx, _BLOCK)  # an opt-out does not wait for the answer to a question
-    if not may_remove and (question := await _question(tx)):
+    kept_out = await staging.load(tx, body, digest)
+    if not is_agreed and (question := await _question_of_blocks(tx)):
+        return FeedResult(question=" and ".join(filter(None, (question, await _question_of_removal(tx))))), []
+    blocked = await _run(tx, _BLOCK)  # an opt-out does not wait for the consent to a removal
+    if not is_agreed and (question := await _question_of_removal(tx)):
         return FeedResult(blocked=blocked, question=question), []
 
     erased = await (await tx.connection.execute(_ERASED)).fetchall()
@@ -109,12 +120,14 @@ async def apply(tx: Tx, body: bytes, digest: str, *, may_remove: bool) -> tuple[
     await _run(tx, _ACCOUNTS)
     changed = await _run(tx, _CHANGE)
     added = await _run(tx, _RETURN) + await _run(tx, _ADD)
-    removed = await _run(tx, _REMOVE) - sum(not row["is_gone"] for row in erased)
+    removed = await _run(tx, _MARK_GONE) - sum(row["is_present"] for row in erased)
     await _run(tx, _REMEMBER)
+    await _run(tx, _DELETE_GONE)
     orders = await _run(tx, _REMOVE_ORDERS) + await _run(tx, _SAVE_ORDERS)
     if added + orders > _MANY:  # the pages need statistics before autovacuum has them
         await _run(tx, "ANALYZE (SKIP_LOCKED) crm.contacts, crm.accounts, crm.deals, crm.desk_customers")
-    return FeedResult(added, changed, blocked, removed, len(erased), orders), [row["contact_id"] for row in erased]
+    result = FeedResult(added, changed, blocked, removed, sum(row["is_fed"] for row in erased), kept_out, orders)
+    return result, [row["contact_id"] for row in erased]
 
 
 def is_many(lost: int, held: int) -> bool:
@@ -124,7 +137,15 @@ def is_many(lost: int, held: int) -> bool:
     return is_most or is_large_share or lost > _MANY
 
 
-async def _question(tx: Tx) -> str:
+async def _question_of_blocks(tx: Tx) -> str:
+    """Describe a block of most customers, or return "". A column with the opposite meaning would silence the desk."""
+    (counts,) = await (await tx.connection.execute(_NEW_BLOCKS)).fetchall()
+    if counts["blocked"] <= max(_FEW, counts["reachable"] / 2):
+        return ""
+    return f"block {counts['blocked']:,} of {counts['reachable']:,} customers permanently"
+
+
+async def _question_of_removal(tx: Tx) -> str:
     """Describe the removal that needs a person's consent, or return ""."""
     (counts,) = await (await tx.connection.execute(_LOSSES)).fetchall()
     parts = []
@@ -133,7 +154,7 @@ async def _question(tx: Tx) -> str:
         is_ageing = name == "orders" and lost <= held / 2  # each day, the oldest orders leave the feed
         if is_many(lost, held) and not is_ageing:
             parts.append(f"{lost:,} of {held:,} {label}")
-    return f"the feed would remove {' and '.join(parts)} from the desk" if parts else ""
+    return f"remove {' and '.join(parts)}" if parts else ""
 
 
 async def _run(tx: Tx, statement: str) -> int:

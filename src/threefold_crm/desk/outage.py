@@ -44,14 +44,15 @@ async def note_silence(tx: Tx, since: datetime, noticed_at: datetime) -> None:
             await tx.connection.execute(statement, [began_at, restored_at, incident["id"]])
 
 
-async def note_return(tx: Tx, since: datetime, host: str, *, is_recovered: bool) -> None:
+async def note_return(tx: Tx, since: datetime, host: str, *, is_recovered: bool, was_silent: bool) -> None:
     """Add to each open incident that the database runs again, after its last heartbeat at ``since``."""
     for incident in await _open_incidents(tx):
         text = f"The site reports again from {host}, and its database runs."
         if is_recovered:
             text = f"The database was recovered or has failed over. The site reports again from {host}."
         entry: Row = {"at": tx.now, "kind": "note"}
-        ending = _ENDED_BY_RECOVERY if is_recovered else _ENDED_BY_RETURN
+        # Without a silence, it may be a cluster's switch to a replica that has the same damage.
+        ending = _ENDED_BY_RECOVERY if is_recovered and was_silent else _ENDED_BY_RETURN
         if incident["scenario"] in ending and incident["restored_at"] is None:
             entry["data"] = {"recovered": host}
             text += " This ends the outage. If the application starts later, correct “Service restored”."

@@ -81,7 +81,9 @@ class SiteLink:
             is_recovered = before.history not in {"", heartbeat.history}
             if before.system == sender.system and (before.is_silent or is_recovered):
                 async with self.deps.database.write(SYSTEM) as tx:
-                    await outage.note_return(tx, self.heard_at, heartbeat.host[:200], is_recovered=is_recovered)
+                    await outage.note_return(
+                        tx, self.heard_at, heartbeat.host[:200], is_recovered=is_recovered, was_silent=before.is_silent
+                    )
             await self._save(
                 system=sender.system,
                 epoch=sender.epoch,
@@ -94,7 +96,7 @@ class SiteLink:
             )
         return self.state
 
-    async def take_feed(self, sender: Sender, digest: str, body: bytes, *, may_remove: bool) -> FeedResult | None:
+    async def take_feed(self, sender: Sender, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult | None:
         """Apply a feed. Returns None if ``body`` is empty, and the desk needs the rows. Raises ThreefoldError."""
         async with self._feeding:
             self._admit(sender)
@@ -104,7 +106,7 @@ class SiteLink:
                 is_due = await clearing.is_due(connection)
             if not is_applied and not body:
                 return None
-            result = FeedResult() if is_applied else await self._apply(body, digest, may_remove=may_remove)
+            result = FeedResult() if is_applied else await self._apply(body, digest, is_agreed=is_agreed)
             if result.question:
                 return result
             if is_due or not is_applied:  # the digest is saved last, so that the next feed completes an interrupted one
@@ -132,18 +134,20 @@ class SiteLink:
             is_overdue = self.deps.clock.monotonic() - self._quiet_since > self.deps.silence_s
             if self.state.system and is_overdue and not self.state.is_silent:
                 await self._save(is_silent=True, noticed_at=self.deps.clock.now().timestamp())
-            if self.state.is_silent:
-                with suppress(Unavailable):  # the next look repeats it
-                    await self._note_silence()
+            with suppress(Unavailable):  # the next look repeats it
+                if self.state.is_silent and not await self._is_noted():
+                    async with self.deps.database.write(SYSTEM) as tx:
+                        await self.note_silence(tx)
 
-    async def _note_silence(self) -> None:
-        """Write only if an incident lacks the entry, because even an empty transaction waits for the stores."""
-        noticed_at = datetime.fromtimestamp(self.state.noticed_at, UTC)
+    async def note_silence(self, tx: Tx) -> None:
+        """Add a present silence to the open incidents that lack it."""
+        if self.state.is_silent:
+            await outage.note_silence(tx, self.heard_at, datetime.fromtimestamp(self.state.noticed_at, UTC))
+
+    async def _is_noted(self) -> bool:
+        """Ask before writing, because even an empty transaction is a request to the stores."""
         async with self.deps.database.read() as connection:
-            is_noted = await outage.is_noted(connection, noticed_at)
-        if not is_noted:
-            async with self.deps.database.write(SYSTEM) as tx:
-                await outage.note_silence(tx, self.heard_at, noticed_at)
+            return await outage.is_noted(connection, datetime.fromtimestamp(self.state.noticed_at, UTC))
 
     def _admit(self, sender: Sender) -> None:
         """Refuse another system, and a leader that a newer one has replaced."""
@@ -154,11 +158,11 @@ class SiteLink:
             hint = "if this site is production, run `threefold desk connect` again"
             raise Refused(f"the desk serves another site ({state.system})", hint=hint)
 
-    async def _apply(self, body: bytes, digest: str, *, may_remove: bool) -> FeedResult:
+    async def _apply(self, body: bytes, digest: str, *, is_agreed: bool) -> FeedResult:
         """Apply a new feed, and then each of its erasures in a transaction of its own."""
         database = self.deps.database
         async with database.write(SYSTEM, _REASON) as tx:
-            result, erased = await feed.apply(tx, body, digest, may_remove=may_remove)
+            result, erased = await feed.apply(tx, body, digest, is_agreed=is_agreed)
         for contact in erased:
             async with database.write(SYSTEM) as tx:
                 await self.deps.erase(tx, await merge.successor(tx.connection, contact), "erased in the application")

@@ -54,12 +54,16 @@ _WITHOUT_ERASED: Final = """
     WHERE contact_id IN (SELECT contact_id FROM erased) OR source_hash IN (SELECT source_hash FROM erased)
        OR (name_hash, address_hash) IN (SELECT name_hash, address_hash FROM erased WHERE address_hash IS NOT NULL)
        OR (name_hash, phone_hash) IN (SELECT name_hash, phone_hash FROM erased WHERE phone_hash IS NOT NULL)
+    RETURNING erased
 """
+# Only a new contact or address inherits an opt-out, so that an employee can remove it.
 _WITH_OPT_OUTS: Final = """
     WITH refused AS (SELECT k.* FROM crm.desk_customers k JOIN crm.contacts c ON c.id = k.contact_id
                      WHERE c.do_not_contact AND c.do_not_contact_source IS DISTINCT FROM 'erasure')
-    UPDATE fed_customers SET blocked = true WHERE NOT blocked AND (
-        source_hash IN (SELECT source_hash FROM refused) OR address_hash IN (SELECT address_hash FROM refused))
+    UPDATE fed_customers f SET blocked = true WHERE NOT blocked
+      AND (source_hash IN (SELECT source_hash FROM refused) OR address_hash IN (SELECT address_hash FROM refused))
+      AND NOT EXISTS (SELECT FROM crm.desk_customers k WHERE k.contact_id = f.contact_id AND NOT k.is_gone
+                      AND k.address_hash IS NOT DISTINCT FROM f.address_hash)
 """
 _ORDERS: Final = """
     CREATE TEMPORARY TABLE fed_orders ON COMMIT DROP AS
@@ -73,8 +77,8 @@ _ORDERS: Final = """
 """
 
 
-async def load(tx: Tx, body: bytes, digest: str) -> None:
-    """Fill the tables. They lack the people who were erased at the desk, and have its opt-outs. Raises BadInput."""
+async def load(tx: Tx, body: bytes, digest: str) -> int:
+    """Fill the tables, with the desk's opt-outs. Returns how many customers an erasure keeps out. Raises BadInput."""
     connection = tx.connection
     await connection.execute("CREATE TEMPORARY TABLE fed_lines (line jsonb) ON COMMIT DROP")
     async with connection.cursor().copy(_COPY) as copy:
@@ -83,8 +87,10 @@ async def load(tx: Tx, body: bytes, digest: str) -> None:
     await connection.execute(_CUSTOMERS, prepare=False)
     if not (await connection.execute("SELECT FROM fed_customers LIMIT 1", prepare=False)).rowcount:
         raise BadInput("the feed has no customers")
-    for statement in (_WITHOUT_ERASED, _WITH_OPT_OUTS, _ORDERS):
+    left_out = await (await connection.execute(_WITHOUT_ERASED, prepare=False)).fetchall()
+    for statement in (_WITH_OPT_OUTS, _ORDERS):
         await connection.execute(statement, prepare=False)
+    return sum(not row["erased"] for row in left_out)
 
 
 def _unpacked(body: bytes, digest: str) -> Iterator[bytes]:

@@ -27,6 +27,7 @@ from threefold_crm.request_context import Change, Row, Tx
 from threefold_crm.sql.database import Database
 
 NAME: Final = "Erased person"
+CLEARED_NAME: Final = "Removed by the feed"  # of an emergency desk (desk/clearing.py)
 TEXT: Final = other_records.TEXT
 
 
@@ -153,7 +154,7 @@ async def _personal_terms(tx: Tx, persons: list[UUID]) -> list[str]:
     """The person's names, email addresses and phone numbers."""
     cursor = await tx.connection.execute(_NAMES, {"persons": persons})
     found = {str(row["word"]).strip() for row in await cursor.fetchall()}
-    return sorted(term for term in found - {"", NAME} if not term.endswith("@invalid.example"))
+    return sorted(term for term in found - {"", NAME, CLEARED_NAME} if not term.endswith("@invalid.example"))
 
 
 async def _ids(tx: Tx, statement: str, params: Mapping[str, Any]) -> list[UUID]:

@@ -80,6 +80,11 @@ _OPT_OUT_ENDED: Final = """EXISTS (
         SELECT o.id UNION
         SELECT (SELECT kept_id FROM crm.merges WHERE dropped_id = kept.id AND undone_at IS NULL LIMIT 1) FROM kept)
     SELECT FROM kept WHERE NOT (SELECT k.do_not_contact FROM crm.contacts k WHERE k.id = kept.id))"""
+# Of a customer who is gone, an emergency desk keeps only the hash of the address (desk/clearing.py).
+_OPTED_OUT_AND_GONE: Final = """EXISTS (SELECT FROM crm.desk_customers WHERE is_gone) AND NOT crm.is_fed(c.id)
+    AND crm.desk_hash(lower(c.email)) IN (
+        SELECT address_hash FROM crm.desk_customers k WHERE is_gone AND (
+            SELECT o.do_not_contact AND o.email = '' FROM crm.contacts o WHERE o.id = k.contact_id))"""
 # Why the contact ``c`` must get no outreach; empty if it may. An opt-out belongs to the address, so that of a contact
 # in the recycle bin counts.
 LEFT_OUT: Final = f"""
@@ -89,6 +94,7 @@ LEFT_OUT: Final = f"""
          WHEN c.email = '' OR right(c.email, 16) = '@invalid.example' THEN '{rules.NO_ADDRESS}'
          WHEN EXISTS (SELECT FROM crm.contacts o WHERE o.do_not_contact AND lower(o.email) = lower(c.email)
                       AND (o.deleted_at IS NULL OR NOT {_OPT_OUT_ENDED})) THEN '{rules.OPTED_OUT}'
+         WHEN {_OPTED_OUT_AND_GONE} THEN '{rules.OPTED_OUT}'
          ELSE '' END
 """
 # The e-mail ``m`` has reached the mail server, or may have.

@@ -119,6 +119,9 @@ async def merge(tx: Tx, kind: RecordType, keep: UUID, drop: UUID, choices: Mappi
     permissions.check(tx.actor, permissions.Permission.MERGE, kind.name)
     _check_kind(kind)
     kept, dropped = await _lock_pair(tx, kind, keep, drop)
+    if (await tx.connection.execute("SELECT FROM crm.desk_customers WHERE contact_id = %s", [drop])).rowcount:
+        hint = "keep that contact instead; if both come from the application, merge them there"
+        raise Conflict("the contact that would be dropped comes from the application's feed", hint=hint)
     await _lock_references(tx, kind, drop)
     applied: list[Edit] = []
     for name, column in REFERENCES[kind.name]:

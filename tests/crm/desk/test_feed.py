@@ -15,8 +15,12 @@ from threefold.operations.desk.queries import choose_queries
 from threefold.operations.desk.reading import read_feed
 from threefold_crm.datalog import verification
 from threefold_crm.desk.feed import is_many
+from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.errors import Conflict
+from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.plugin import PLUGIN
 from threefold_crm.readiness.outreach.audience import count_reachable
+from threefold_crm.records.merge import merge
 
 NEXT_TRANSACTION = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text"
 
@@ -73,16 +77,43 @@ async def test_no_feed_reverses_an_opt_out(desk: Desk) -> None:
     await desk.sql("UPDATE crm.contacts SET do_not_contact = true WHERE email IN ('p1@example.com', 'p2@example.com')")
     assert await desk.feed("UPDATE customers SET blocked = id = 3") == FeedResult(blocked=1)
     await desk.feed("UPDATE customers SET blocked = false; DELETE FROM customers WHERE id = 1")
+    caller = await desk.crm.create("contacts", full_name="A caller", email="p1@example.com")
+    assert await told(desk) == 17
+    await desk.crm.delete("contacts", caller["id"])
     await desk.feed("INSERT INTO customers VALUES (51, 'Made again', 'P1@example.com')")
     await desk.feed("UPDATE customers SET name = 'Married', email = 'new@example.com' WHERE id = 2")
     assert await told(desk) == 17
 
+    await desk.sql("UPDATE crm.contacts SET do_not_contact = false WHERE full_name = 'Made again'")
+    assert await desk.feed("UPDATE customers SET phone = '1' WHERE id = 9") == FeedResult(changed=1)
+    assert await told(desk) == 18
+
+
+async def test_a_feed_that_blocks_most_customers_asks_first(desk: Desk) -> None:
+    assert "block 18 of 20" in (await desk.feed("UPDATE customers SET blocked = id > 2")).question
+    assert await told(desk) == 20
+    assert await desk.feed(is_agreed=True) == FeedResult(blocked=18)
+
+
+async def test_an_employee_cannot_detach_a_contact_from_the_feed(desk: Desk) -> None:
+    fed, caller = await desk.contact(1), (await desk.crm.contact())["id"]
+    await desk.crm.create("queries", contact_id=caller, subject="Late")
+    async with desk.crm.database.write(SYSTEM) as tx:
+        with pytest.raises(Conflict, match="feed"):
+            await merge(tx, RECORD_TYPES["contacts"], caller, fed)
+        await merge(tx, RECORD_TYPES["contacts"], fed, caller)
+    await desk.feed("DELETE FROM customers WHERE id = 1")
+    await desk.crm.restore("contacts", fed)
+    await desk.feed("UPDATE customers SET phone = '1' WHERE id = 9")
+    assert await told(desk) == 19
+
 
 async def test_no_feed_reverses_an_erasure(desk: Desk) -> None:
     await desk.erase(await desk.contact(1))
-    assert await desk.feed("UPDATE customers SET erased = true WHERE id = 2") == FeedResult(erased=1)
+    await desk.crm.create("contacts", full_name="Person 2x", email="p2@example.com")
+    assert await desk.feed("UPDATE customers SET erased = true WHERE id = 2") == FeedResult(erased=1, kept_out=1)
     for change in ("erased = false", "id = id + 50", "id = id - 50, email = 'x' || email, name = name || 'y'"):
-        assert await desk.feed(f"UPDATE customers SET {change} WHERE id % 50 <= 2") == FeedResult()
+        assert await desk.feed(f"UPDATE customers SET {change} WHERE id % 50 <= 2") == FeedResult(kept_out=2)
     assert await desk.tables_with("Person 1x") == await desk.tables_with("Person 2x") == []
     assert await told(desk) == 18
 
@@ -98,7 +129,7 @@ async def test_a_feed_that_removes_many_asks_first_and_only_blocks(desk: Desk) -
     ):
         assert words in (await desk.feed(change)).question
     assert (await told(desk), desk.link.state.fed_at) == (19, fed_at)
-    assert await desk.feed(may_remove=True) == FeedResult(removed=10, orders_changed=20)
+    assert await desk.feed(is_agreed=True) == FeedResult(removed=10, orders_changed=20)
 
 
 @pytest.mark.parametrize(("few", "held"), [(1, 2), (3, 20), (10, 100), (1000, 100_000)])
@@ -110,8 +141,8 @@ async def test_an_empty_or_incomplete_feed_removes_no_customer(desk: Desk) -> No
     line = b'{"of": "customers", "id": "1", "name": "Person 1x"}\n'
     for whole, body in ((b"", zlib.compress(b"")), (line * 2, zlib.compress(line)), (line, b"no zlib")):
         with pytest.raises(BadInput, match="the feed"):
-            await desk.link.take_feed(SITE, hashlib.sha256(whole).hexdigest(), body, may_remove=True)
-    assert await desk.link.take_feed(SITE, "unknown", b"", may_remove=True) is None
+            await desk.link.take_feed(SITE, hashlib.sha256(whole).hexdigest(), body, is_agreed=True)
+    assert await desk.link.take_feed(SITE, "unknown", b"", is_agreed=True) is None
     assert await told(desk) == 20
 
 

@@ -42,6 +42,7 @@ async def test_the_outage_counts_from_the_silence_to_the_recovery(desk: Desk) ->
     assert await desk.sql("SELECT count(*) FROM crm.incident_entries WHERE kind = 'detected'") == [(2,)]
 
     await desk.link.hear(SITE, BEAT)
+    await desk.link.hear(SITE, replace(BEAT, history="after a switch"))
     assert await desk.sql(RESTORED) == [("site-lost",)]
     await pass_time(desk, 181)
     assert await desk.sql(RESTORED) == []

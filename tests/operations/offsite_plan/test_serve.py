@@ -188,7 +188,7 @@ async def test_access_needs_the_current_link_and_tls_and_incidents_need_no_crm(t
             here.refused("plan", "show"),
         )
         assert "without TLS" in errors[0]["error"]
-        assert all("[crm]" in error["hint"] for error in errors[1:])
+        assert all("--desk URL" in error["hint"] for error in errors[1:])
 
         tls_context(tmp_path / "tls.pem")
         here.configure(more=f'[plan]\ntls_certificate = "{tmp_path / "tls.pem"}"\n')

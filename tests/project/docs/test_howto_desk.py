@@ -111,6 +111,6 @@ async def test_the_schedule_feeds_and_reports_what_it_holds_back() -> None:
         await today.here.primary.sql("DELETE FROM clients WHERE id > 1", dbname="acme")
         await until(lambda: desk_says("would remove 3 of 4 customers"), "the held feed")
         assert "desk-feed" in (await today.shell.run(f"threefold check --json {AT_SITE}")).output
-        assert "--allow-removal" in await today.run(f"threefold desk feed {AT_SITE}", 3)
+        assert "--yes" in await today.run(f"threefold desk feed {AT_SITE}", 3)
         assert await desk_says("would reach 1 of 4")
-        assert "3 removed" in await today.run(f"threefold desk feed --allow-removal {AT_SITE}")
+        assert "3 removed" in await today.run(f"threefold desk feed --yes {AT_SITE}")

@@ -44,12 +44,12 @@ class Desk:
     async def sql(self, query: str, *params: object) -> list[tuple]:
         return await self.crm.pg.sql(query, params or None)
 
-    async def feed(self, change: str = "", *, may_remove: bool = False, sender: Sender = SITE) -> FeedResult | None:
+    async def feed(self, change: str = "", *, is_agreed: bool = False, sender: Sender = SITE) -> FeedResult | None:
         """Changes the application with this statement, and feeds."""
         if change:
             await self.sql(change)
         found = await read_feed(self.crm.pg.dsn(), QUERIES, datetime.now(UTC).date())
-        return await self.link.take_feed(sender, found.digest, found.body(), may_remove=may_remove)
+        return await self.link.take_feed(sender, found.digest, found.body(), is_agreed=is_agreed)
 
     async def contact(self, number: int):
         ((found,),) = await self.sql("SELECT id FROM crm.contacts WHERE email = %s", f"p{number}@example.com")

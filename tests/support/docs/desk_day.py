@@ -67,7 +67,7 @@ class Day:
         )
         self.running["dr"] = await self.shell.start("threefold up dr --admin postgres", UP)
         with (self.shell.home / "dr/threefold.toml").open("a") as settings:
-            settings.write(f'\n[desk]\nca_file = "{self.shell.home}/srv/tls/fullchain.pem"\n{queries}')
+            settings.write(f'\n[desk]\nca_file = "../srv/tls/fullchain.pem"\n{queries}')
 
     async def set_up_desk(self, page: str) -> Guide:
         home, now = self.shell.home, datetime.now(UTC)

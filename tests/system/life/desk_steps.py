@@ -45,7 +45,7 @@ def check(world: World) -> None:
 
 def _check_refusal(world: World, site: Site) -> None:
     """Requires the site's own refusal. A feed that fails for lack of the desk's address or key would show nothing."""
-    feed = site.threefold("desk feed --allow-removal")
+    feed = site.threefold("desk feed --yes")
     if not feed.code() or "cannot feed the desk" not in feed.output:
         world.fault("desk", f"{site.name} is not production, but {feed.failure()}")
 

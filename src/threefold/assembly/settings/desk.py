@@ -15,6 +15,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.loopback import is_loopback
 
 KEY_FILE: Final = "desk.key"  # in secrets/
+CA_FILE: Final = "desk.pem"  # in secrets/, after a recovery
 _OF_SITE: Final = frozenset({"url", "ca_file", "database", "customers", "orders", "every"})
 _OF_DESK: Final = frozenset({"administrator", "silence", "tls_certificate", "tls_key"})
 

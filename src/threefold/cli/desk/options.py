@@ -16,9 +16,9 @@ class _FeedingOptions(SystemOptions):
             metavar="LOGIN",
         ),
     ] = None
-    allow_removal: Annotated[
+    yes: Annotated[
         bool,
-        typer.Option("--allow-removal", help="Do not ask before many customers or orders are removed from the desk."),
+        typer.Option("--yes", help="Do not ask before the feed removes or blocks many at the desk."),
     ] = False
 
     advises = False
@@ -39,7 +39,7 @@ class ConnectOptions(_FeedingOptions, work="run:connect"):
 class FeedOptions(_FeedingOptions, work="run:feed"):
     """Send the customers and orders to the emergency desk now, or show what would be sent.
 
-    Exit code 2 for a wrong query; 3 if this is not production, or if the removal of many needs your consent.
+    Exit code 2 for a wrong query; 3 if this is not production, or if a change of many needs your consent.
 
     [bold]Example:[/] threefold desk feed --dry-run
     """

@@ -12,6 +12,7 @@ from threefold.assembly.bootstrap.crm_plugin import installed_crm
 from threefold.assembly.bootstrap.desk import connected_desk, desk_client, heartbeat_of
 from threefold.assembly.settings.desk import desk_url
 from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.toml_tables import off_paths
 from threefold.cli.desk import view
 from threefold.cli.desk.options import ConnectOptions, FeedOptions
 from threefold.cli.init.terminal import dialogue_of_process
@@ -21,8 +22,7 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.desk_protocol import FeedResult, Sender
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.text_file import stripped
-from threefold.kernel.words import sentence
+from threefold.kernel.text_file import read_text, stripped
 from threefold.operations.desk.client import DeskClient
 from threefold.operations.desk.queries import Queries, choose_queries
 from threefold.operations.desk.reading import Feed, read_feed
@@ -79,6 +79,10 @@ async def _preview(given: FeedOptions, settings: Settings) -> None:
 def _site_settings(given: _Given) -> Settings:
     if given.settings.desk.here:
         raise BadInput("these are the settings of the desk", hint="run this command at the site, with its settings")
+    for name in ("customers", "orders"):  # the preset must not silently take the place of the user's own query
+        if ("desk", name) in off_paths(read_text(given.config)) and getattr(given.settings.desk, name) is None:
+            hint = f"check the lines of [desk] in {given.config}, and remove their mark #off"
+            raise BadInput(f"the query `{name}` is switched off since a recovery", hint=hint)
     return given.settings
 
 
@@ -131,16 +135,16 @@ def _superuser(given: _Given) -> Administrator | None:
 
 
 async def _send(given: _Given, client: DeskClient, sender: Sender, found: Feed) -> FeedResult:
-    """Send a feed, and ask on a terminal if it would remove many. Raises Refused without that consent."""
+    """Send a feed, and ask on a terminal if it would remove or block many. Raises Refused without that consent."""
     given.output.note(f"updating the desk at {client.url}")
-    result = await client.feed(sender, found.digest, found.body(), may_remove=given.allow_removal)
+    result = await client.feed(sender, found.digest, found.body(), is_agreed=given.yes)
     if not result.question:
         return result
-    answer = dialogue_of_process().ask(f"{sentence(result.question)}\nRemove them? [y/N]")
+    answer = dialogue_of_process().ask(f"The feed would {result.question}.\nIs that right? [y/N]")
     if answer.lower() not in {"y", "yes"}:
         command = "feed" if isinstance(given, FeedOptions) else f"connect {client.url}"
         raise Refused(
-            f"{result.question}, so it was held back",
-            hint=f"look at `threefold desk feed --dry-run`; if that is right: threefold desk {command} --allow-removal",
+            f"the feed would {result.question}, so it was held back",
+            hint=f"look at `threefold desk feed --dry-run`; if that is right: threefold desk {command} --yes",
         )
-    return await client.feed(sender, found.digest, found.body(), may_remove=True)
+    return await client.feed(sender, found.digest, found.body(), is_agreed=True)

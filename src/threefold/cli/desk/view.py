@@ -49,6 +49,7 @@ def examples(feed: Feed) -> Iterator[str]:
 def changes(result: FeedResult) -> str:
     """Return the line that says what has changed at the desk."""
     labels = {name: name for name in ("added", "changed", "blocked", "removed", "erased")}
+    labels["kept_out"] = "kept out by an erasure"
     of_customers = ", ".join(_counted(asdict(result), labels))
     parts = [f"customers: {of_customers}"] if of_customers else []
     if result.orders_changed:

@@ -38,9 +38,9 @@ class DeskClient:
         body = json.dumps(asdict(heartbeat)).encode()
         return from_record(DeskState, await self._ask("POST", desk_protocol.HEARTBEAT_PATH, asdict(sender), body))
 
-    async def feed(self, sender: Sender, digest: str, body: bytes, *, may_remove: bool) -> FeedResult:
+    async def feed(self, sender: Sender, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult:
         """Bring the desk up to date. The rows are only sent if its last feed had another digest."""
-        parameters = asdict(sender) | {"digest": digest, "may_remove": may_remove}
+        parameters = asdict(sender) | {"digest": digest, "is_agreed": is_agreed}
         answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, b"", _FEED_TIMEOUT_S)
         if answer.get("needs_rows"):
             answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, body, _FEED_TIMEOUT_S)

@@ -15,7 +15,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from pydantic import ValidationError
 
 from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET
-from threefold.assembly.settings.desk import KEY_FILE
+from threefold.assembly.settings.desk import CA_FILE, KEY_FILE
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.store import SECRET_FILES, Store
@@ -59,7 +59,7 @@ def draft_of(
 ) -> Draft:
     """Decide the folder's content. ``served``: disks keep the ports at which they are served now. Raises BadInput."""
     stored = reading.settings
-    own = {name: value for name, value in stored.own_secrets.items() if name in {*OWN_SECRETS, KEY_FILE}}
+    own = {name: value for name, value in stored.own_secrets.items() if name in {*OWN_SECRETS, KEY_FILE, CA_FILE}}
     files = {_PASSWORD: secrets.token_urlsafe(24)} | {f"secrets/{name}": value for name, value in own.items()}
     files["keys/master.key"] = keyfile.encode(reading.keyring).strip()
     if stored.superuser not in {"", SUPERUSER}:
@@ -73,8 +73,7 @@ def draft_of(
     rest = copy.deepcopy({name: each for name, each in stored.tables.items() if name not in {"keys", "store"}})
     tables = {"system": {}, "keys": {"master": "file:keys/master.key"}, "store": []} | rest
     _describe_system(tables, reading, owns_primary=owns_primary)
-    if KEY_FILE in own and "desk" in tables:
-        tables["desk"]["key"] = f"file:secrets/{KEY_FILE}"
+    _refer_to_stored_files(tables.get("desk", {}), own)
     ports = iter(store_ports(port) * 2 if disks and not served else ())
     for member in members:
         if member in disks:
@@ -83,6 +82,14 @@ def draft_of(
             tables["store"].append(store_table(member, stored.certificates, files))
     held = review(tables, folder, own)
     return Draft(tables, [*held, *_invalid_sections(tables, held)], files, owns_primary)
+
+
+def _refer_to_stored_files(desk: Tables, own: Collection[str]) -> None:
+    """Let [desk] name the key and the certificates that the stores have kept."""
+    if KEY_FILE in own:
+        desk["key"] = f"file:secrets/{KEY_FILE}"
+    if CA_FILE in own:
+        desk["ca_file"] = f"secrets/{CA_FILE}"
 
 
 def _was_disk(member: Member) -> bool:

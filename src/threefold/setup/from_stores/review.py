@@ -195,7 +195,7 @@ class _Review:
             return rest.strip() not in os.environ or re.fullmatch(_OWN_VARIABLES, rest.strip()) is not None
         if kind.lower() == "file" or key in FILE_KEYS:
             file = Path(str(value) if key in FILE_KEYS else rest.strip()).expanduser()
-            return value not in self.present and not (file.is_absolute() and os.path.exists(file))  # noqa: PTH110
+            return f"file:{file}" not in self.present and not (file.is_absolute() and os.path.exists(file))  # noqa: PTH110
         return False
 
 

@@ -16,6 +16,7 @@ from threefold.assembly.bootstrap.desk import connected_desk, heartbeat_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.clock import Clock
 from threefold.kernel.desk_protocol import DeskState, Sender
 from threefold.kernel.errors import ThreefoldError
@@ -48,20 +49,26 @@ class DeskFeeder:
                 with suppress(ThreefoldError):  # a typing error in the file must not silence the site
                     self._file.read()
                 settings = self._file.newest
-                status = self._status_of_production()
-                if settings.desk.url is None or status is None:
+                status = await self._status_of_production() if settings.desk.url else None
+                if status is None:
                     continue
                 state = await self._beat(settings, status)
                 if state is not None and self._is_due(state):
                     self._next_feed_at = inf
                     feeds.create_task(self._feed(state))
 
-    def _status_of_production(self) -> LeaderStatus | None:
+    async def _status_of_production(self) -> LeaderStatus | None:
         """Return this leader's status while production's database runs, also if commits wait for the stores."""
         status = self._leader.status
         if status is None or not self._leader.leads(self._clock.monotonic()) or self._leader.not_production:
             return None
-        return None if status.state == "waiting-for-primary" else status
+        if status.state == "streaming":
+            return status
+        if status.state != "waiting-for-primary" and self._leader.primary is not None:
+            with suppress(ThreefoldError):  # the wait for the stores hides whether the database still runs
+                await read_postmaster(self._leader.primary.dsn)
+                return status
+        return None
 
     async def _beat(self, settings: Settings, status: LeaderStatus) -> DeskState | None:
         """Send a heartbeat. Returns None if that fails, which the check `desk` reports."""

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, primary_of
-from threefold.assembly.settings.desk import KEY_FILE
+from threefold.assembly.settings.desk import CA_FILE, KEY_FILE
 from threefold.assembly.settings.sections import Settings, load_tables
 from threefold.assembly.settings.storable import secrets_of, storable_tables
 from threefold.engine.health.leader_feed import LeaderFeed
@@ -155,4 +155,6 @@ def _own_secrets(settings: Settings, access_keys: set[str]) -> dict[str, str]:
     if settings.desk.key:
         with suppress(ThreefoldError):
             found[KEY_FILE] = settings.secret(settings.desk.key)
+            if settings.desk.ca_file:
+                found[CA_FILE] = certificates_of(settings, settings.desk).strip()
     return {name: value for name, value in found.items() if not any(key in value for key in access_keys)}

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
+from threefold.assembly.settings.desk import Desk
 from threefold.assembly.settings.places import has_private_address
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
@@ -54,8 +55,8 @@ def argument_of(settings: Settings, store: Store, ca_file: str = "") -> str:
     return str(disk_of(settings, store) or store_argument(store, ca_file=ca_file))
 
 
-def certificates_of(settings: Settings, store: Store) -> str:
-    """Read the certificates of the store's ca_file, without any private key that it also has. Raises BadInput."""
+def certificates_of(settings: Settings, store: Store | Desk) -> str:
+    """Read the certificates of a section's ca_file, without any private key that it also has. Raises BadInput."""
     return "".join(read_certificates(settings.path(store.ca_file))) if store.ca_file else ""
 
 

@@ -35,6 +35,6 @@ async def heartbeat(request: Request, sender: _Sender, sent: Heartbeat) -> dict[
 
 
 @router.post(desk_protocol.ROWS_PATH)
-async def rows(request: Request, sender: _Sender, digest: str, *, may_remove: bool = False) -> dict[str, Any]:
-    result = await desk_of(request).take_feed(sender, digest, await request.body(), may_remove=may_remove)
+async def rows(request: Request, sender: _Sender, digest: str, *, is_agreed: bool = False) -> dict[str, Any]:
+    result = await desk_of(request).take_feed(sender, digest, await request.body(), is_agreed=is_agreed)
     return {"desk": {"needs_rows": True} if result is None else asdict(result)}

@@ -14,6 +14,7 @@ from threefold_crm.pages.rendering import redirect_reply, to_response
 from threefold_crm.pages.staff import id_of, require_staff, with_message
 from threefold_crm.readiness.incidents import incidents, opening, steps, timeline
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold_crm.services import desk_of, is_desk
 
 router = APIRouter(include_in_schema=False)
 
@@ -45,6 +46,8 @@ async def open_incident(request: Request, ctx: CurrentContext) -> Response:
 
     async def work(tx: Tx) -> Reply:
         row = await incidents.open_by_hand(tx, **values)
+        if is_desk(request):
+            await desk_of(request).note_silence(tx)
         message = (
             "The incident is open." if row["by_hand"] else "This incident was open already. Yours is joined to it."
         )

@@ -1,4 +1,4 @@
-"""Times the feeds of an emergency desk: ``python -m bench.desk [CUSTOMERS]``.
+"""Times the feeds of an emergency desk: ``python -m bench.desk_feed [CUSTOMERS]``.
 
 The site is the included CRM, with generated customers, a company for every five, and one order each. The site and the
 desk both run under `threefold up` on this machine. Each time is that of the whole command.
@@ -30,6 +30,7 @@ FILL = """
 CHANGES = {
     "nothing changed": "SELECT",
     "one customer changed": "UPDATE crm.contacts SET full_name = 'Odd' WHERE email = '1@example.com'",
+    "ten erased": "INSERT INTO crm.erasures (contact_id, records) SELECT id, 1 FROM crm.contacts WHERE email ~ '^1.@'",
     "a fifth removed": "UPDATE crm.contacts SET deleted_at = now() WHERE email ~ '[05]@'",
 }
 
@@ -56,7 +57,7 @@ async def main(count: int) -> None:
             print(f"{'first feed':22}", await run(shell, f"desk connect {url} {site}"), flush=True)
             for name, change in CHANGES.items():
                 crm.execute(change)
-                print(f"{name:22}", await run(shell, f"desk feed --allow-removal {site}"), flush=True)
+                print(f"{name:22}", await run(shell, f"desk feed --yes {site}"), flush=True)
 
 
 if __name__ == "__main__":
