@@ -71,7 +71,7 @@ def _tables(choices: DeskChoices) -> Tables:
     }
     if choices.needs_proxy:
         crm["trust_proxy"] = True
-    tables = {
+    return {
         "system": {
             "name": choices.name,
             "dsn": f"{server} user={REPLICATION_USER} dbname=postgres",
@@ -86,7 +86,6 @@ def _tables(choices: DeskChoices) -> Tables:
         "crm": crm,
         "plan": {"listen": f"127.0.0.1:{ports.plan}"},  # its service also moves the calls
         "console": {"listen": f"127.0.0.1:{ports.console}"},
-        "alerts": choices.unattended.alerts_keys(),
+        "alerts": choices.unattended.alerts_keys() | {"email_from": choices.mail["address"]},
         "store": store_tables(choices.stores, ports.stores),
     }
-    return {name: table for name, table in tables.items() if table}

@@ -90,10 +90,11 @@ class Home(HomeFolder):
     @property
     def local_stores(self) -> list[Store]:
         """The stores whose servers `threefold up` runs, also those whose folder is lost."""
-        runs_all = self.owns_primary and not self.settings.desk.here  # only a desk has a choice of its stores
-        return [store for store in self.settings.store if runs_all or self._is_local(store)]
+        return [store for store in self.settings.store if self._is_local(store)]
 
     def _is_local(self, store: Store) -> bool:
+        if self.owns_primary and not self.settings.desk.here:  # of these, only a desk has a choice of its stores
+            return True
         if not (store.endpoint or "").startswith("http://127.0.0.1:"):
             return False
         if store.folder is not None or not (self.folder / "storage").is_dir():

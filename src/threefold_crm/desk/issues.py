@@ -11,7 +11,7 @@ from threefold.kernel.errors import Unavailable
 from threefold_crm.cases import cases
 from threefold_crm.exchange import exports
 from threefold_crm.mail_in import senders
-from threefold_crm.model.record_types import NO_COMPANY, RECORD_TYPES
+from threefold_crm.model.record_types import NO_COMPANY, PRIORITIES, RECORD_TYPES
 from threefold_crm.request_context import Connection, Row, Tx
 
 REPORT_PATH: Final = "/help"
@@ -61,11 +61,17 @@ async def report(tx: Tx, id_: UUID, sent: Row) -> int:
         return int(saved["number"])
     if (await connection.execute(_RECENT, [MAX_REPORTS_AN_HOUR])).rowcount >= MAX_REPORTS_AN_HOUR:
         raise Unavailable("too many reports")
-    known = await senders.contacts_of(tx, sent["email"])
-    contact = known[0] if known else await senders.create_unconfirmed(tx, sent["email"], sent["name"])
+    contact = await _contact_of(tx, sent["email"], sent["name"])
     body = f"{sent['body']}\n\nSent with the public form, as {sent['name']}. The sender is not verified."
     values = {"id": id_, "contact_id": contact, "subject": sent["subject"], "body": body}
     return int((await cases.open_case(tx, RECORD_TYPES["queries"], values))["number"])
+
+
+async def _contact_of(tx: Tx, address: str, name: str) -> UUID:
+    """Find or create the reporter's contact. Among those that share the address, the name decides."""
+    query = "SELECT id FROM crm.contacts WHERE id = ANY(%s) ORDER BY lower(full_name) <> lower(%s), NOT crm.is_fed(id)"
+    known = await (await tx.connection.execute(query, [await senders.contacts_of(tx, address), name])).fetchone()
+    return UUID(str(known["id"])) if known else await senders.create_unconfirmed(tx, address, name)
 
 
 async def export(connection: Connection, since: datetime | None) -> AsyncIterator[bytes]:
@@ -74,4 +80,4 @@ async def export(connection: Connection, since: datetime | None) -> AsyncIterato
     async with connection.transaction(), connection.cursor(name="desk_issues") as cursor:
         await cursor.execute(_EXPORT, [since])
         while rows := await cursor.fetchmany(_BATCH):
-            yield exports.lines_of(rows, _COLUMNS)
+            yield exports.lines_of([row | {"priority": PRIORITIES[row["priority"]]} for row in rows], _COLUMNS)

@@ -37,7 +37,10 @@ OPT_OUT_FOOTER: Final = (
     'You can reply to this e-mail. To get no more notices like this one, reply "unsubscribe" or ',
     "opt out here",
 )
-_REPORT_LEAD: Final = "To report an issue during the interruption: "
+# A reply may not reach an emergency desk: the company's mailbox can be at the lost site.
+_REPORT_LEAD: Final = "Whenever our service is interrupted, you can report an issue here: "
+_DESK_OPT_OUT: Final = ("To get no more notices like this one, ", "opt out here")
+DESK_FOOTER: Final = f"{_REPORT_LEAD}(the desk's form). {''.join(_DESK_OPT_OUT)}"  # for the preview
 _COPY_FOOTER: Final = "This is a copy of our answer to a customer. If you reply, the customer can read your reply."
 _FOOTERS: Final = {"notification": ("", "Open it in the CRM"), rules.OUTREACH: OPT_OUT_FOOTER}
 _HTML: Final = """<!doctype html>
@@ -205,14 +208,15 @@ def _bodies(mail: Mapping[str, Any], identity: Identity) -> tuple[str, str]:
     if mail["purpose"] == "copy":
         text += f"\n\n-- \n{_COPY_FOOTER}"
     html = escape(text).replace("\r\n", "\n").replace("\n", "<br>")
+    lead, label = _FOOTERS.get(mail["purpose"], _CUSTOMER_FOOTER)
     if mail["purpose"] == rules.OUTREACH and identity.report_path:
+        lead, label = _DESK_OPT_OUT
         form = identity.public_url.rstrip("/") + identity.report_path
         text += f"\n\n{_REPORT_LEAD}{form}"
         html += f'<br><br>{_REPORT_LEAD}<a href="{escape(form)}">{escape(form)}</a>'
     if not mail["link"]:
         return text + "\n", _HTML.format(text=html, link="")
     url = identity.public_url.rstrip("/") + mail["link"]
-    lead, label = _FOOTERS.get(mail["purpose"], _CUSTOMER_FOOTER)
     link = f'\n<p style="font-size: small">{lead}<a href="{escape(url)}">{label}</a></p>'
     return f"{text}\n\n-- \n{lead}{label}:\n{url}\n", _HTML.format(text=html, link=link)
 

@@ -122,7 +122,7 @@ _DESK = (
 _DESK_MORE = frozenset(
     {
         *("/records/tasks", "/mail/incoming", "/mail/outgoing", "/bin", "/intake"),
-        *("/admin/people", "/admin/settings", "/admin/audit", "/admin/read-only"),
+        *("/admin/people", "/admin/policies", "/admin/settings", "/admin/audit", "/admin/read-only"),
     }
 )
 

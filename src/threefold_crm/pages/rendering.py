@@ -117,6 +117,7 @@ def text_of(request: Request, template: str, context: Mapping[str, Any] | None =
         "path": request.url.path,
         "actor": actor,
         "site": edge_services_of(request).site(),
+        "is_desk": is_desk(request),
         "main_menu": menu_of(actor, request.url.path, is_desk=is_desk(request)),
         **(context or {}),
     }

@@ -69,13 +69,15 @@ async def test_the_desk_serves_one_site_and_does_not_blame_it_for_its_own_downti
 
 async def test_reports_are_saved_once_and_exported_as_text(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(issues, "MAX_REPORTS_AN_HOUR", 2)
-    sent, first = {"name": "Ida", "email": "P7@example.com", "subject": "=1+1", "body": "Late"}, uuid4()
+    await desk.feed("UPDATE customers SET email = 'p7@example.com' WHERE id < 7")
+    sent, first = {"name": "person 7x", "email": "P7@example.com", "subject": "=1+1", "body": "Late"}, uuid4()
     async with desk.crm.database.write(SYSTEM) as tx:
         assert await issues.report(tx, first, sent) == await issues.report(tx, first, sent)
         await issues.report(tx, uuid4(), sent | {"email": "new@example.com"})
         with pytest.raises(Unavailable):
             await issues.report(tx, uuid4(), sent)
-    await desk.crm.create("interactions", contact_id=await desk.contact(7), query_id=first, body="Called back")
+    contact = (await desk.crm.get("queries", first))["contact_id"]
+    await desk.crm.create("interactions", contact_id=contact, query_id=first, body="Called back")
 
     async def exported(since: datetime | None) -> list[dict[str, str]]:
         async with desk.crm.database.read() as connection:

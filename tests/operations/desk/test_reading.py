@@ -12,7 +12,7 @@ import pytest_asyncio
 from tests.support.postgres.cluster import Cluster, cluster
 from threefold.kernel.errors import BadInput
 from threefold.operations.desk.queries import Queries, choose_queries
-from threefold.operations.desk.reading import Feed, read_feed
+from threefold.operations.desk.reading import Feed, check_query, read_feed
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PEOPLE = "SELECT id, name, email FROM people"
@@ -21,7 +21,7 @@ ORDER = "SELECT 1 AS id, {} AS amount, {} AS currency, {} AS date"
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def pg() -> AsyncIterator[Cluster]:
-    async with cluster(18) as made:
+    async with cluster(18, all_databases=True) as made:
         await made.sql("""CREATE TABLE people AS SELECT id, 'Ida' AS name, '' AS email FROM generate_series(1, 3) id;
             CREATE FUNCTION wipe() RETURNS text LANGUAGE sql AS 'DELETE FROM people RETURNING name'""")
         yield made
@@ -46,7 +46,6 @@ async def read(pg: Cluster, customers: str = PEOPLE, orders: str = "") -> Feed:
         ("SELECT id, wipe() AS name, email FROM people", "", "read-only"),
         (f"{PEOPLE}) q; COMMIT; DELETE FROM people; SELECT * FROM ({PEOPLE}", "", "multiple commands"),
         (PEOPLE, ORDER.format("'1,5'", "'EUR'", "now()"), "`orders` fails: invalid input"),
-        (PEOPLE, ORDER.format("'NaN'", "'EUR'", "now()"), "amount NaN"),
         (PEOPLE, ORDER.format(1, "'$'", "NULL"), "currency '$'"),
         (PEOPLE, ORDER.format(1, "'EUR'", "'03/04/2026'"), "date '03/04/2026'"),
     ],
@@ -76,7 +75,7 @@ async def test_contact_details_are_read_as_meant(pg: Cluster, written: str, addr
 
 async def test_only_what_the_day_needs_is_sent(pg: Cluster) -> None:
     orders = """SELECT *, 'EUR' AS currency FROM (VALUES (1, 19.995, timestamp '2026-05-01 10:00'), (2, -5, NULL),
-        (3, 9, '2021-01-01'), (4, 1, NULL)) o (id, amount, date) -- a comment"""
+        (3, 9, '2021-01-01'), (4, 1, 'infinity'), (5, 'NaN', NULL)) o (id, amount, date) -- a comment"""
     found = await read(pg, "SELECT *, id = 1 AS erased FROM people", orders)
     assert found.examples["customers"][0] == {"id": "1", "erased": True}
     assert [(each["cents"], each["date"]) for each in found.examples["orders"]] == [(2000, "2026-05-01"), (100, None)]
@@ -90,3 +89,18 @@ async def test_an_unknown_application_gets_an_example(pg: Cluster) -> None:
     with pytest.raises(BadInput, match="no preset") as raised:
         await choose_queries(pg.dsn(), "postgres", None, None, None)
     assert "customers = " in raised.value.hint
+
+
+async def test_a_query_is_checked_before_the_role_has_rights(pg: Cluster) -> None:
+    await pg.sql("CREATE ROLE without_rights")
+    dsn = f"{pg.dsn()} options='-c role=without_rights'"
+    await check_query(dsn, "postgres", "customers", PEOPLE)
+    with pytest.raises(BadInput, match="unknown column password"):
+        await check_query(dsn, "postgres", "customers", "SELECT *, name AS password FROM people")
+
+
+@pytest.mark.parametrize("encoding", ["latin1", "sql_ascii"])
+async def test_a_query_means_the_same_in_another_encoding(pg: Cluster, encoding: str) -> None:
+    await pg.sql(f"CREATE DATABASE {encoding} ENCODING {encoding} LOCALE 'C' LOCALE_PROVIDER libc TEMPLATE template0")
+    queries = Queries(encoding, "", "SELECT 1 AS id, 'Jörg' AS name, '' AS email", "")
+    assert (await read_feed(pg.dsn(), queries, date(2027, 1, 1))).examples["customers"] == [{"id": "1", "name": "Jörg"}]

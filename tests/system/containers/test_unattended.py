@@ -219,3 +219,22 @@ def test_the_included_crm_survives_a_reboot(here: Machine) -> None:
     removed = json.loads(here.user("threefold down crm --release --json").splitlines()[-1])["removed"]
     assert "threefold-up@crm.service" in removed
     assert here.root(f"pgrep -a -u {USER} || true") == ""
+
+
+def test_the_services_feed_an_emergency_desk_after_a_reboot(here: Machine) -> None:
+    """One machine runs both. Its mail server does not exist, which keeps nothing from starting."""
+    url, at_site = "http://localhost:8100", "--config dr/threefold.toml"
+    mail = "--administrator a@example.com --company Acme --sender b@example.com --smtp-server 127.0.0.1:25"
+    desk = '\n[desk]\nevery = "5s"\ncustomers = "SELECT file AS id, file AS name, NULL AS email FROM orders"'
+    assert "/join#" in here.user(f"{INSTALL}threefold init desk --desk {url} {mail}; threefold up desk --service")
+    here.user("threefold init dr --database postgresql://crm@localhost/crm; threefold up dr --admin postgres --service")
+    here.user(f"echo {shlex.quote(desk)} >> dr/threefold.toml")
+    here.user(f"DESK_KEY=$(cat desk/secrets/desk.key) threefold desk connect {url} --admin postgres {at_site}")
+    here.reboot()
+    here.order()
+    changed_at = float(here.root("date +%s"))
+    for _ in Polls("a scheduled feed", 600, here.journal, every=2):
+        if json.loads(here.user("cat desk/crm/desk.json"))["fed_at"] > changed_at + 20:
+            break
+    assert "nothing has changed" in here.user(f"threefold desk feed {at_site}")
+    assert "/join#" not in here.journal()

@@ -1,7 +1,10 @@
-"""Builds the site's client of the emergency desk, and its heartbeat, from the settings."""
+"""Builds the site's client of the emergency desk, its heartbeat, and the test of the desk's mail server."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from threefold.assembly.bootstrap.alerts import connection_tests
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.kernel.desk_protocol import Heartbeat
@@ -28,3 +31,15 @@ def heartbeat_of(settings: Settings, leader: LeaderStatus, failure: str = "") ->
     """Describe the database that this leader protects."""
     history = f"{leader.system_identifier}/{leader.timeline}"
     return Heartbeat(leader.host, history, settings.desk.every.total_seconds(), failure)
+
+
+def notice_test(settings: Settings) -> Callable[[], None] | None:
+    """Return a test that offers the server of [crm.mail] a notice, and sends none. None: there is no such server."""
+    mail = settings.crm.mail if settings.crm else None
+    if mail is None or mail.smtp_server is None or mail.address is None:
+        return None
+    recipient = settings.desk.administrator or mail.address
+    server = {name: getattr(mail, name) for name in ("smtp_server", "smtp_tls", "smtp_user", "smtp_password", "oauth")}
+    server |= {"smtp_ca_file": mail.ca_file, "email_from": mail.address, "email": (recipient,)}
+    as_alerts = settings.model_copy(update={"alerts": settings.alerts.model_copy(update=server)})
+    return connection_tests(as_alerts)[recipient]

@@ -25,7 +25,7 @@ from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.text_file import read_text, stripped
 from threefold.operations.desk.client import DeskClient
 from threefold.operations.desk.queries import Queries, choose_queries
-from threefold.operations.desk.reading import Feed, read_feed
+from threefold.operations.desk.reading import Feed, check_query, read_feed
 from threefold.postgres.conninfo import database_name
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
@@ -94,7 +94,7 @@ def _key(settings: Settings, url: str) -> str:
     key = stripped(key)
     if not (key and key.isascii() and key.isprintable()):
         hint = "set DESK_KEY to the content of secrets/desk.key in the desk's folder"
-        raise BadInput("the desk's key is required", hint=hint)
+        raise BadInput(f"the desk's key is {'invalid' if key else 'required'}", hint=hint)
     return key
 
 
@@ -119,6 +119,8 @@ async def _read(given: _Given, dsn: str) -> tuple[Queries, Feed]:
     queries = await choose_queries(dsn, database, desk.customers, desk.orders, crm.desk_preset if crm else None)
     if superuser := _superuser(given):
         texts = [each for each in (queries.customers, queries.orders) if each]
+        for name, text in zip(("customers", "orders"), texts, strict=False):
+            await check_query(dsn, database, name, text)
         await superuser.allow_lookup(ExistingPrimary(dsn), database, texts, "feed the desk")
     given.output.note(escape(f"reading the customers and orders in {database}"))
     return queries, await read_feed(dsn, queries, SystemClock().now().date())

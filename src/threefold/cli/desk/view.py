@@ -25,13 +25,13 @@ def contents(queries: Queries, feed: Feed) -> Iterator[str]:
     """Yield the lines that say what a feed contains."""
     counts = feed.counts
     yield _line("queries", f"from {queries.origin}, in the database {queries.database}")
-    labels = {"without_email": "without a valid e-mail address", "blocked": "blocked", "erased": "more are erased"}
+    labels = {"without_email": "without a valid e-mail address", "blocked": "blocked", "erased": "more erased"}
     yield _line("customers", f"{counts['customers']:,}", *_counted(counts, labels))
     if not queries.orders:
         yield _line("orders", "there is no query, so the estimate of the damage lacks lost orders")
         return
     sums = [_amount(cents, currency) for currency, cents in sorted(feed.cents.items())]
-    labels = {"without_date": "without a date", "orders_left_out": "more are over two years old or have no value"}
+    labels = {"without_date": "without a date", "orders_left_out": "left out for age or lack of an amount"}
     yield _line("orders", f"{counts['orders']:,}", *sums, *_counted(counts, labels))
 
 
@@ -53,7 +53,7 @@ def changes(result: FeedResult) -> str:
     of_customers = ", ".join(_counted(asdict(result), labels))
     parts = [f"customers: {of_customers}"] if of_customers else []
     if result.orders_changed:
-        parts.append(f"orders: {result.orders_changed:,} updated")
+        parts.append(f"orders: {result.orders_changed:,} written")
     return _line("at the desk", *(parts or ["nothing has changed"]))
 
 

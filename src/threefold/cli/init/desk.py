@@ -13,6 +13,7 @@ from pydantic import ValidationError
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.crm_plugin import required_crm
+from threefold.assembly.bootstrap.desk import notice_test
 from threefold.assembly.bootstrap.web import certificate_of
 from threefold.assembly.settings.crm_mail import CrmMail
 from threefold.assembly.settings.desk import KEY_FILE, Desk, desk_url
@@ -27,6 +28,7 @@ from threefold.cli.shared.common import execute
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.loopback import is_loopback
+from threefold.operations.monitoring.channels import failure_of
 from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
 from threefold.setup.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
@@ -65,6 +67,9 @@ def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattend
     facts |= {"key_file": key_file, "crm_port": choices.ports.crm, "primary_port": choices.ports.primary}
     lines = [f"[bold]{escape(str(config.parent))}[/] is ready for an emergency desk.", ""]
     lines += [*(escape(wrapped(text, label)) for label, text in _summary(choices, settings)), *on_fault, ""]
+    test = notice_test(settings)
+    if test and execute(failure_of(test), given.output):
+        lines += ["[yellow]Customers would get no notice:[/] correct \\[crm.mail] in threefold.toml too.", ""]
     if own_passphrase is None:
         facts["passphrase"] = passphrase
         lines += [f"Recovery passphrase:  [bold]{passphrase}[/]", ""]
@@ -76,11 +81,11 @@ def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattend
 def _choices(given: InitOptions, url: str, unattended: Unattended, dialogue: Dialogue) -> DeskChoices:
     """Check the options, and ask for the missing ones. Raises BadInput."""
     _check_options(given, url)
-    answers = {name: getattr(given, name) or dialogue.ask(question) for name, question in _QUESTIONS.items()}
+    answers = {name: getattr(given, name) or _asked(name, dialogue) for name in _QUESTIONS}
     if missing := [name for name, answer in answers.items() if not answer]:
         hint = "\n".join(["add:", *(f"  {_option(name):16} {_QUESTIONS[name]}" for name in missing)])
         raise BadInput(f"a desk needs {', '.join(map(_option, missing))}", hint=hint)
-    server = answers["smtp_server"] if ":" in answers["smtp_server"] else f"{answers['smtp_server']}:587"
+    server = _with_port(answers["smtp_server"])
     user, password = _mail_login(given, dialogue)
     mail = {"address": answers["sender"], "name": answers["company"], "smtp_server": server}
     if user:
@@ -98,6 +103,25 @@ def _choices(given: InitOptions, url: str, unattended: Unattended, dialogue: Dia
     unattended = from_options(replace(unattended, email=receivers, smtp_server=server, smtp_user=None))
     unattended = completed(replace(unattended, smtp_user=user, smtp_password=password), dialogue)
     return DeskChoices(given.name or "desk", url, desk, mail, stores, ports, unattended, password)
+
+
+def _asked(name: str, dialogue: Dialogue) -> str:
+    """Ask for an option's value until it is valid. Returns "" without a terminal."""
+    while dialogue.interactive:
+        answer = dialogue.ask(_QUESTIONS[name])
+        values = {"company": {"name": answer}, "smtp_server": {"smtp_server": _with_port(answer)}}
+        try:
+            _validate(CrmMail, {"address": "any@example.com"} | values.get(name, {"address": answer}))
+        except BadInput as error:
+            dialogue.say(error.message.partition(": ")[2])
+        else:
+            if answer:
+                return answer
+    return ""
+
+
+def _with_port(server: str) -> str:
+    return server if ":" in server else f"{server}:587"
 
 
 def _check_options(given: InitOptions, url: str) -> None:
@@ -144,7 +168,7 @@ def _validate(section: type[Section], table: Tables) -> None:
     except ValidationError as error:
         problem = error.errors(include_url=False, include_input=False)[0]
         key = str(problem["loc"][0]) if problem["loc"] else "desk"
-        reason = problem["msg"].removeprefix("Value error, ")
+        reason = problem["msg"].removeprefix("Value error, ").removesuffix(", and several as a list")
         raise BadInput(f"invalid {_option(_OPTION_OF_KEY.get(key, key))}: {reason}") from None
 
 

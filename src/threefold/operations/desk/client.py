@@ -62,6 +62,8 @@ class DeskClient:
             response = await http_client.send(request, timeout_s)
         except Unavailable as error:
             hint = "for an own certificate authority, set [desk] ca_file" if "certificate" in error.message else ""
+            if "WRONG_VERSION_NUMBER" in error.message:
+                hint = "that port serves no TLS; give the address as `threefold up` prints it at the desk"
             message = f"cannot reach the desk at {self.url}: {error.message}"
             raise Unavailable(message, hint=hint or _IF_AWAY) from None
         answer = _object_in(response)

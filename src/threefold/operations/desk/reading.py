@@ -15,6 +15,7 @@ from datetime import date
 from typing import Any, Final
 
 import psycopg
+from psycopg import pq
 from psycopg.rows import dict_row
 
 from threefold.kernel.desk_protocol import MAX_FEED_BYTES, MAX_ROWS
@@ -107,6 +108,17 @@ async def read_feed(dsn: str, queries: Queries, today: date) -> Feed:
     return feed
 
 
+async def check_query(dsn: str, database: str, name: str, query: str) -> None:
+    """Check a query's syntax and columns before the role gets the rights for it. Raises BadInput, Unavailable."""
+    async with await _connect(dsn, database) as connection:
+        try:
+            _statement(connection, name, query)
+        except psycopg.errors.InsufficientPrivilege:  # the role may not even look into the schema
+            return
+        except psycopg.Error as error:
+            raise _failure(name, error) from None
+
+
 async def _connect(dsn: str, database: str) -> _Connection:
     """Open a session and begin its read-only transaction."""
     primary = await primary_dsn(dsn, timeout_s=_CONNECT_TIMEOUT_S)
@@ -115,6 +127,8 @@ async def _connect(dsn: str, database: str) -> _Connection:
     try:
         connection = with_text(await _Connection.connect(conninfo, row_factory=dict_row))
         await connection.execute(_RESTRICTIONS)
+        if connection.info.parameter_status("server_encoding") != "SQL_ASCII":  # that one converts nothing
+            await connection.execute("SET LOCAL client_encoding = UTF8")
     except psycopg.Error as error:
         raise server_errors.of_connection(error) from None
     return connection
@@ -124,7 +138,7 @@ async def _rows_of(connection: _Connection, name: str, query: str) -> AsyncItera
     """Yield the rows of a query by their ids, so that the same rows give the same digest."""
     previous, count = None, 0
     try:
-        statement = await _statement(connection, name, query)
+        statement = _statement(connection, name, query)
         async with connection.cursor(name) as cursor:
             await cursor.execute(statement.encode())
             while batch := await cursor.fetchmany(_BATCH):
@@ -139,12 +153,15 @@ async def _rows_of(connection: _Connection, name: str, query: str) -> AsyncItera
         raise _failure(name, error) from None
 
 
-async def _statement(connection: _Connection, name: str, query: str) -> str:
+def _statement(connection: _Connection, name: str, query: str) -> str:
     """Check the columns of a query, and return the statement that converts and sorts its rows."""
     source = f"(\n{query.strip().rstrip('; ')}\n) q"
-    # `binary` selects the extended protocol, which accepts only one statement.
-    empty = await connection.execute(f"SELECT * FROM {source} LIMIT 0".encode(), binary=True)  # noqa: S608
-    columns = [each.name for each in empty.description or ()]
+    # The server only parses this, so the role needs no right to the tables yet. It accepts only one statement.
+    parsed = connection.pgconn.prepare(b"", f"SELECT * FROM {source}".encode())  # noqa: S608
+    if parsed.status != pq.ExecStatus.COMMAND_OK:
+        raise psycopg.errors.error_from_result(parsed)
+    described = connection.pgconn.describe_prepared(b"")
+    columns = [(described.fname(number) or b"").decode(errors="replace") for number in range(described.nfields)]
     rows.check_columns(name, columns)
     converted = ", ".join(f"q.{each}::{rows.COLUMNS[name][each]} AS {each}" for each in columns)
     return f'SELECT {converted} FROM {source} ORDER BY q.id::text COLLATE "C"'  # noqa: S608 - the user's own query

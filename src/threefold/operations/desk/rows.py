@@ -1,7 +1,7 @@
 """Converts the rows of the two queries into the records that the desk gets. Pure.
 
-An unusable contact detail is left out, because every real list has some. A value that could change who is told, or
-what the damage is, fails the feed instead.
+An unusable address or amount is left out and counted, because every real list has some. A value that shows a wrong
+query fails the feed instead.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _MAX_TEXT: Final = 200
 _MAX_PHONE: Final = 40
 _MAX_AMOUNT: Final = 10**13
 _ADDRESS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~.-]{1,64}@(?:[\w-]{1,63}\.){1,10}[\w-]{1,63}")
-_BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f]+")
+_BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 
 def wrong_query(query: str, problem: str, hint: str = "") -> BadInput:
@@ -86,12 +86,11 @@ def customer_of(row: Mapping[str, Any]) -> Record:
 
 
 def order_of(row: Mapping[str, Any], today: date) -> Record | None:
-    """Build an order's record, or return None if it is too old or has no positive amount. Raises BadInput."""
+    """Build an order's record, or return None if it is too old or has no usable amount. Raises BadInput."""
     amount: Decimal = row["amount"] or Decimal(0)
-    if not amount.is_finite() or amount >= _MAX_AMOUNT:
-        raise wrong_query("orders", f"has the amount {amount} for the id {row['id']!r}")
-    day = _day_of(row["date"]) if row["date"] else None
-    if amount <= 0 or (day is not None and day < today - ORDER_HISTORY):
+    is_usable = amount.is_finite() and 0 < amount < _MAX_AMOUNT
+    day = _day_of(row["date"] or "")
+    if not is_usable or (day is not None and day < today - ORDER_HISTORY):
         return None
     currency = _line(row["currency"]).upper()
     if not re.fullmatch("[A-Z]{3}", currency):
@@ -121,8 +120,10 @@ def _address_in(text: str) -> str:
     return first if len(first) <= _MAX_TEXT and _ADDRESS.fullmatch(first) else ""
 
 
-def _day_of(text: str) -> date:
+def _day_of(text: str) -> date | None:
     """Read the day of a date or a timestamp. Any other text is refused, because 03/04/2026 has two meanings."""
+    if text in {"", "infinity", "-infinity"}:
+        return None
     with suppress(ValueError):
         if re.match(r"\d{4}-\d\d-\d\d", text):
             return date.fromisoformat(text[:10])

@@ -121,7 +121,7 @@ def _entry(record: CallRecord, incident: Incident, ids: Ids) -> Entry:
 
 def _why_stale(request: Entry, log: Sequence[CallRecord] | None, newest: datetime, now: datetime) -> str:
     if log is None:
-        return "the settings of `threefold plan serve` have no [calls] section"
+        return "the settings have no [calls] section, so move them in your telephone system"
     if request.at < newest or any(_by_person(each) and each.at > request.at for each in log):
         return "a later switch has replaced the request"
     if now - request.at > REQUEST_VALID_FOR:

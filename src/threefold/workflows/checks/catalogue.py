@@ -42,7 +42,7 @@ _DAY_S: Final = 24 * _HOUR_S
 
 def checks_of(context: Context) -> list[Check]:
     """List the checks of a system, in the order in which `threefold check` shows them."""
-    groups = (_of_setup, _of_primary, _of_files, _of_stores, _of_jobs, _of_machine, _of_alerts)
+    groups = (_of_setup, _of_primary, _of_files, _of_stores, _of_jobs, _of_machine, _of_alerts, _of_desk)
     return [check for group in groups for check in group(context)]
 
 
@@ -211,6 +211,11 @@ def _of_alerts(context: Context) -> list[Check]:
             first_after_s=_MINUTE_S,
             of_leader=True,
         ),
+    ]
+
+
+def _of_desk(context: Context) -> list[Check]:
+    return [
         Check(
             "desk",
             "the emergency desk hears from its site",
@@ -219,6 +224,7 @@ def _of_alerts(context: Context) -> list[Check]:
             every_s=_at_most(_LOCAL_S if context.settings.desk.here else _MINUTE_S, context),
             in_status=InStatus.ALWAYS if context.settings.desk.here else InStatus.TO_CONFIRM,
         ),
+        Check("notices", "the desk can send notices", partial(desk.check_mail, context), (desk.MAIL,), _HOUR_S),
     ]
 
 

@@ -1,4 +1,4 @@
-"""Checks at the site that its emergency desk is up to date, and at the desk that the site is alive."""
+"""Checks at the site that its emergency desk is up to date, and at the desk that the site and the mail work."""
 
 from __future__ import annotations
 
@@ -8,18 +8,20 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.bootstrap.desk import connected_desk
+from threefold.assembly.bootstrap.desk import connected_desk, notice_test
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.desk_protocol import STATE_FILE, DeskState, from_record
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.words import moment
 from threefold.workflows.checks.context import Context
+from threefold.workflows.checks.receivers import lasting_failure
 
 _AWAY: Final = "desk-away"
 _FEED: Final = "desk-feed"
 _SILENT: Final = "site-silent"
 KINDS: Final = (_AWAY, _FEED, _SILENT)
+MAIL: Final = "desk-mail"
 _RETRY_S: Final = 600.0  # a restart of the desk, or one failed feed, needs no alert
 _OUTDATED: Final = "a notice would miss new customers, and could reach some who have left or opted out"
 
@@ -37,6 +39,19 @@ async def check_desk(context: Context) -> list[Finding]:
     except ThreefoldError as error:
         return [_away(error.message, error.hint), Finding(_FEED, Severity.UNKNOWN, "")]
     return list(_at_site(state, settings, context))
+
+
+async def check_mail(context: Context) -> list[Finding]:
+    """Return a finding if a desk could not send a notice. It sends none for years, so nothing else would show that."""
+    if not context.settings.desk.here:
+        return []
+    test = notice_test(context.settings)
+    reason = await lasting_failure(test, context) if test else "no mail server is set"
+    if not reason:
+        return [Finding(MAIL, Severity.OK, "the mail server accepts the desk's notices", subject="desk")]
+    remedy = "check the mail server, or correct [crm.mail] in the settings and restart the desk"
+    cause = f"the desk cannot send e-mail ({reason})"
+    return [Finding(MAIL, Severity.WARNING, cause, remedy, "customers would get no notice", "desk")]
 
 
 def _at_site(state: DeskState, settings: Settings, context: Context) -> Iterator[Finding]:

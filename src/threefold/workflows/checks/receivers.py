@@ -32,12 +32,12 @@ async def check_connections(context: Context) -> list[Finding]:
     """Return a finding for each receiver whose server refuses a connection or the login."""
     reported = {*context.delivery_failures(), *unreadable_secrets(context.settings)}
     tests = {name: test for name, test in connection_tests(context.settings).items() if name not in reported}
-    answers = await asyncio.gather(*(_lasting_failure(test, context) for test in tests.values()))
+    answers = await asyncio.gather(*(lasting_failure(test, context) for test in tests.values()))
     reasons = dict(zip(tests, answers, strict=True))
     return [_finding(UNREACHABLE, name, reason, _REMEDY) for name, reason in reasons.items() if reason]
 
 
-async def _lasting_failure(test: Callable[[], None], context: Context) -> str:
+async def lasting_failure(test: Callable[[], None], context: Context) -> str:
     """Return why a test fails, or "". The leader tries twice, because its result stands for minutes."""
     reason = await failure_of(test)
     if not (reason and context.in_leader):

@@ -10,7 +10,7 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 
 from threefold_crm.mail_out import limits, outreach_mail
-from threefold_crm.mail_out.compose import OPT_OUT_FOOTER
+from threefold_crm.mail_out.compose import DESK_FOOTER, OPT_OUT_FOOTER
 from threefold_crm.model.errors import Invalid
 from threefold_crm.pages import forms
 from threefold_crm.pages.readiness import outreach_forms
@@ -96,6 +96,7 @@ async def _preview(connection: Connection, context: Mapping[str, Any]) -> dict[s
         "over_limit": await limits.warning(connection, found.counts["will_be_told"], draft.per_minute),
         "often_empty": {name: what for name, what in _OFTEN_EMPTY.items() if draft.uses(name)},
         "footer": "".join(OPT_OUT_FOOTER),
+        "desk_footer": DESK_FOOTER,
         "digest": outreach_forms.digest_of(wording),
     }
 

@@ -21,7 +21,7 @@ from threefold_crm.readiness.plan import entries, reading, versions
 from threefold_crm.readiness.plan.findings import findings_of
 from threefold_crm.readiness.plan.printed import document_of
 from threefold_crm.request_context import CurrentContext, RequestContext
-from threefold_crm.services import edge_services_of
+from threefold_crm.services import edge_services_of, is_desk
 
 router = APIRouter(include_in_schema=False)
 router.include_router(plan_scripts.router)
@@ -50,7 +50,7 @@ async def _overview(request: Request, ctx: RequestContext) -> Response:
 async def add_starter(request: Request, ctx: CurrentContext) -> Response:
     require_administrator(ctx.actor)
     back = (await forms.fields(request)).get("back", "")
-    await change(ctx, entries.add_starter)
+    await change(ctx, lambda tx: entries.add_starter(tx, at_desk=is_desk(request)))
     page = (
         await plan_parts.list_tab(request, ctx, back) if back in ("steps", "scripts") else await _overview(request, ctx)
     )

@@ -64,14 +64,17 @@ async def move(tx: Tx, part: Part, id_: UUID, *, up: bool) -> None:
         await tables.update(tx, part.table, each, {"position": position})
 
 
-async def add_starter(tx: Tx) -> int:
+async def add_starter(tx: Tx, *, at_desk: bool = False) -> int:
     """Add the starting steps and draft scripts where a scenario has none. Returns the number of new entries."""
     await tables.begin_change(tx)
     with_steps = {row["scenario"] for row in await tables.listed(tx.connection, STEPS)}
     with_script = {(row["scenario"], row["channel"]) for row in await tables.listed(tx.connection, SCRIPTS)}
-    steps = [step for key in SCENARIOS if key not in with_steps for step in starter.steps_of(key)]
+    steps = [step for key in SCENARIOS if key not in with_steps for step in starter.steps_of(key, at_desk=at_desk)]
     scripts = [
-        each for key in SCENARIOS for each in starter.scripts_of(key) if (key, each["channel"]) not in with_script
+        each
+        for key in SCENARIOS
+        for each in starter.scripts_of(key, at_desk=at_desk)
+        if (key, each["channel"]) not in with_script
     ]
     for part, missing in ((STEPS, steps), (SCRIPTS, scripts)):
         for values in missing:

@@ -82,7 +82,7 @@ _STEPS: Final = {
     ),
 }
 _SITUATIONS: Final = {
-    "site-lost": "Our main site is not available at the moment. We are moving our work to our second site.",
+    "site-lost": "Our main site is not available at the moment. We are working to restore our service.",
     "database-down": "One of our systems is not available at the moment. We are working to bring it back.",
     "data-damaged": "We have found a fault in some of our records, and we are correcting it.",
     "attack": "We are investigating a security incident. We will never ask you for a password or a payment code.",
@@ -100,21 +100,48 @@ _MAIL: Final = """Dear {{name}},
 
 {situation}
 
-Our answers and deliveries may take longer than usual. You do not need to report your issues again. If something is \
-urgent, please reply to this e-mail.
+Our answers and deliveries may take longer than usual. You do not need to report your issues again.{reply}
 
 Next update: {{next_update}}.
 
 We are sorry for the inconvenience."""
+_REPLY: Final = " If something is urgent, please reply to this e-mail."
+# An emergency desk has no second site, and serves the customers before the recovery.
+_AFTER_RECOVERY: Final = (
+    (SERVICE, "Check that the application works, and enter when the service was restored."),
+    (COMMUNICATIONS, "Tell the customers that the service is back."),
+    (SERVICE, "Export the issues on the desk's start page, and enter them in the application."),
+    _DAMAGE,
+)
+_STEPS_AT_DESK: Final = _STEPS | {
+    "site-lost": (
+        _SAFETY,
+        _CALL_BOARD,
+        (SERVICE, "Move the calls to telephones that work, and make a test call."),
+        _TELL,
+        (IT, "Recover the application on another machine, with the printed recovery sheet."),
+        *_AFTER_RECOVERY,
+        (SERVICE, "When the site is back, move the calls back."),
+    ),
+    "database-down": (
+        (IT, "Run threefold status at the site, and find out what has failed."),
+        _CALL_BOARD,
+        _TELL,
+        (IT, "Restart the database, or recover it with the printed recovery sheet."),
+        *_AFTER_RECOVERY,
+    ),
+}
 
 
-def steps_of(scenario: str) -> list[dict[str, str]]:
-    return [{"scenario": scenario, "owner": owner, "text": text} for owner, text in _STEPS[scenario]]
+def steps_of(scenario: str, *, at_desk: bool = False) -> list[dict[str, str]]:
+    steps = _STEPS_AT_DESK if at_desk else _STEPS
+    return [{"scenario": scenario, "owner": owner, "text": text} for owner, text in steps[scenario]]
 
 
-def scripts_of(scenario: str) -> list[dict[str, str]]:
-    """A script for calls and one for e-mail."""
-    common, situation = {"scenario": scenario, "language": "en"}, _SITUATIONS[scenario]
+def scripts_of(scenario: str, *, at_desk: bool = False) -> list[dict[str, str]]:
+    """A script for calls and one for e-mail. A desk's notice leads to its form instead of a reply."""
+    common = {"scenario": scenario, "language": "en"}
+    words = {"situation": _SITUATIONS[scenario], "reply": "" if at_desk else _REPLY}
     call = {"channel": "call", "title": "Answer to a caller", "subject": ""}
     mail = {"channel": "mail", "title": "First notice", "subject": "Our service is disrupted"}
-    return [common | each | {"body": text.format(situation=situation)} for each, text in ((call, _CALL), (mail, _MAIL))]
+    return [common | each | {"body": text.format(**words)} for each, text in ((call, _CALL), (mail, _MAIL))]

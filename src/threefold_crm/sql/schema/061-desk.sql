@@ -12,6 +12,7 @@ CREATE TABLE crm.desk_customers (
     phone_hash   uuid,
     is_gone      boolean NOT NULL DEFAULT false
 );
+CREATE INDEX desk_customers_gone ON crm.desk_customers (address_hash) WHERE is_gone;
 
 CREATE TABLE crm.desk_feed (
     only_one boolean PRIMARY KEY DEFAULT true CHECK (only_one),
