@@ -6,6 +6,7 @@ Pure.
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Callable
 from functools import cache, lru_cache
 from typing import Final
@@ -68,6 +69,7 @@ def _languages() -> dict[str, str]:
 @lru_cache(maxsize=256)
 def currency(text: str) -> str:
     """The code for a currency's sign or name, or for "USD - U.S. Dollar". Any other text stays as it is."""
+    text = unicodedata.normalize("NFKC", text)  # full-width letters
     if re.fullmatch(r"[A-Za-z]{3}|[A-Z]{3} .*", text):
         return text[:3]
     if signed := currencies_in(f" {text}"):

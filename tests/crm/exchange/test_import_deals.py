@@ -55,6 +55,7 @@ async def saved(env: Api, field: str) -> str:
         (deals("Stage,Verdict,Lost Reason", "Won,Won,Price", "Lost,Lost,Price"), "stage", "won lost"),
         (deals("Stage,Close date,Visit", "Won,2020-01-02,", "Lead,,2030-01-01"), "close_on", "2020-01-02 None"),
         (deals("Actual revenue (USD),Est. revenue (GBP)", "5,4", ",4"), "currency", "USD GBP"),
+        (deals("Amount,Currency", "5,\uff35\uff33\uff24"), "currency", "USD"),
         (deals("Stage,lead_value", "Won,800"), "value_cents", "80000"),
         (deals("Stage,Probability,Pipeline ID,Create Date", "Won,80,7,2020-01-02"), "close_on", "None"),
     ],

@@ -426,3 +426,10 @@ async def test_the_notes_name_the_values_that_are_not_imported(env: Crm) -> None
         "In 1 row, only one email address is kept; a further one is left out.",
         "These columns have values, but are not imported: Hobby.",
     ]
+
+
+@pytest.mark.parametrize(("amount", "asked"), [("5", ["currency"]), ("$5", ["currency"]), ("5 EUR", [])])
+async def test_the_page_asks_for_a_currency_that_is_in_doubt(env: Crm, amount: str, asked: list[str]) -> None:
+    row = await _upload(env, f"Deal name,Stage,Amount\nKiln,Lead,{amount}", RECORD_TYPES["deals"])
+    checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], Choices(options={"confirm": "all"}))
+    assert [fault["column"] for fault in checked["faults"]] == asked
