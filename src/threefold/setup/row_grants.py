@@ -1,4 +1,4 @@
-"""Finds the rights that the role lacks to read which files the rows refer to (engine/files/row_queries.py).
+"""Finds the rights that the role lacks for queries: those for the files of rows, and those that feed a desk.
 
 The role gets SELECT on exactly the columns that the queries read. It can read them through a base backup anyway. Such a
 right does not keep a migration from changing or dropping a column, as a view or a function would.
@@ -73,9 +73,10 @@ def _elsewhere(connection: _Connection) -> Iterator[str]:
 def _tables_of(connection: _Connection, role: str, query: str) -> list[dict[str, Any]]:
     """Ask what a query reads, without running it as a superuser: a view that is rolled back depends on that."""
     view = f"CREATE TEMPORARY VIEW threefold_query AS SELECT FROM (\n{query.strip().rstrip('; ')}\n) q"
+    encoding = connection.info.encoding.replace("ascii", "utf-8")  # SQL_ASCII takes any bytes
     with connection.transaction(force_rollback=True):
         connection.execute("SET LOCAL lock_timeout = '2s'; SET LOCAL search_path TO DEFAULT")
-        connection.execute(view, binary=True)  # the extended protocol accepts only one statement
+        connection.execute(view.encode(encoding), binary=True)  # the extended protocol accepts only one statement
         connection.execute("SET LOCAL search_path = pg_catalog")
         return connection.execute(_READ, {"role": role}).fetchall()
 

@@ -139,16 +139,16 @@ async def _rows_of(connection: _Connection, name: str, query: str) -> AsyncItera
     previous, count = None, 0
     try:
         statement = _statement(connection, name, query)
-        async with connection.cursor(name) as cursor:
-            await cursor.execute(statement.encode())
-            while batch := await cursor.fetchmany(_BATCH):
-                count += len(batch)
-                if count > MAX_ROWS:
-                    raise wrong_query(name, f"returns more than {MAX_ROWS:,} rows", "limit it with WHERE")
-                for row in batch:
-                    rows.check_id(name, row["id"], previous)
-                    previous = row["id"]
-                    yield row
+        # The cursor of psycopg cannot send a query with other letters than ASCII's to a database in SQL_ASCII.
+        await connection.execute(f"DECLARE {name} NO SCROLL CURSOR FOR {statement}".encode(), binary=True)
+        while batch := await (await connection.execute(f"FETCH {_BATCH} FROM {name}", prepare=False)).fetchall():
+            count += len(batch)
+            if count > MAX_ROWS:
+                raise wrong_query(name, f"returns more than {MAX_ROWS:,} rows", "limit it with WHERE")
+            for row in batch:
+                rows.check_id(name, row["id"], previous)
+                previous = row["id"]
+                yield row
     except psycopg.Error as error:
         raise _failure(name, error) from None
 
