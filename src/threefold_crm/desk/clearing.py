@@ -34,6 +34,8 @@ _OF_CONTACTS: Final = (
     """UPDATE crm.outgoing_mail SET to_address = contact_id || '@invalid.example', to_name = '', subject = '',
         body = '', error = CASE state WHEN 'cancelled' THEN error ELSE '' END WHERE contact_id = ANY(%s)""",
 )
+_NOTICES: Final = f"""
+    UPDATE crm.interactions SET body = '{CLEARED_NAME}', account_id = NULL WHERE contact_id = ANY(%s) RETURNING id"""
 _UNUSED_ACCOUNTS: Final = f"""
     UPDATE crm.accounts a SET name = '{CLEARED_NAME}', city = '', country = '', deleted_at = now()
     WHERE crm.is_fed(a.id) AND a.deleted_at IS NULL
@@ -55,14 +57,16 @@ async def is_due(connection: Connection) -> bool:
 
 
 async def clear_gone(tx: Tx) -> None:
-    """Clear the customers who are due, and the accounts that nothing needs any more."""
+    """Clear the customers who are due, and the unused accounts."""
     connection = tx.connection
     await connection.execute("SET LOCAL statement_timeout = '20min'; SET LOCAL jit = off")
     await connection.execute(f"UPDATE crm.desk_customers k SET source_id = NULL WHERE {_ERASED_WITH_ID}")
     contacts = await _ids(tx, _MARK_DUE)
     for statement in _OF_CONTACTS:
         await connection.execute(statement, [contacts])
-    await connection.execute(_HISTORY, [contacts + await _ids(tx, _UNUSED_ACCOUNTS)])
+    notices = await _ids(tx, _NOTICES, contacts)
+    accounts = await _ids(tx, _UNUSED_ACCOUNTS)
+    await connection.execute(_HISTORY, [contacts + notices + accounts])
 
 
 async def count_kept(connection: Connection) -> int:
@@ -71,5 +75,5 @@ async def count_kept(connection: Connection) -> int:
     return int(row["count"])
 
 
-async def _ids(tx: Tx, statement: str) -> list[UUID]:
-    return [row["id"] for row in await (await tx.connection.execute(statement.encode())).fetchall()]
+async def _ids(tx: Tx, statement: str, *values: object) -> list[UUID]:
+    return [row["id"] for row in await (await tx.connection.execute(statement.encode(), values)).fetchall()]

@@ -5,16 +5,20 @@ from __future__ import annotations
 import hashlib
 import zlib
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
 from tests.support.crm.desk import SITE, Desk
+from tests.support.crm.outreach import loops, outreach_desk
+from tests.support.crm.smtp_server import smtp_server
 from threefold.kernel.desk_protocol import FeedResult
 from threefold.kernel.errors import BadInput
 from threefold.operations.desk.queries import choose_queries
 from threefold.operations.desk.reading import read_feed
 from threefold_crm.datalog import verification
 from threefold_crm.desk.feed import is_many
+from threefold_crm.edge.background import running_tasks
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -63,6 +67,19 @@ async def test_a_customer_who_is_gone_leaves_no_data_and_can_return(desk: Desk) 
     assert await desk.sql("SELECT name FROM crm.accounts WHERE deleted_at IS NULL") == [("Person 1x",)]
     async with desk.crm.database.read() as connection:
         assert (await verification.verify(connection)).sound
+
+
+async def test_a_notice_is_cleared_when_its_incident_is_over(desk: Desk, tmp_path: Path) -> None:
+    database = desk.crm.database
+    with smtp_server() as inbox:
+        async with outreach_desk(desk.crm) as staff, running_tasks(loops(database, inbox.port, tmp_path), desk.clock):
+            await staff.start(body="Dear {name}, we have a disruption.")
+            await staff.reaches("done")
+    await desk.feed("DELETE FROM customers WHERE id = 1")
+    assert "outgoing_mail" in await desk.tables_with("p1@")
+    await desk.sql("UPDATE crm.incidents SET state = 'resolved'")
+    assert await desk.feed() == FeedResult()
+    assert await desk.tables_with("Person 1x") == await desk.tables_with("p1@") == []
 
 
 async def test_a_reused_id_does_not_get_the_issues_of_another_person(desk: Desk) -> None:

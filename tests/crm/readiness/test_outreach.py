@@ -276,7 +276,7 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
         await desk.reaches("done")
         await desk.start(number=1)
         await desk.post("/scope")
-        assert "Already told 1 Not yet told 1" in text_of(await desk.get("/counts"))
+        assert "Already addressed 1 Not yet told 1" in text_of(await desk.get("/counts"))
         await asyncio.gather(desk.post("/messages/1/extend"), desk.post("/messages/1/extend"))
         await desk.reaches("done")
         assert told(inbox) == ["ann", "bob"]

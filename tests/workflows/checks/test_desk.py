@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.ports import free_port
 from threefold.assembly.settings.desk import Desk
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.desk_protocol import DeskState
 from threefold.operations.desk.client import DeskClient
 from threefold.workflows.checks.desk import check_desk
@@ -23,7 +24,8 @@ async def faults(desk: Desk, file: Path) -> list[str]:
     settings = SimpleNamespace(
         desk=desk, crm=None, system=SimpleNamespace(name="acme"), path=lambda _: file, secret=str
     )
-    context = SimpleNamespace(present_settings=settings, own_status=lambda: SimpleNamespace(epoch=3))
+    parts = SimpleNamespace(clock=SystemClock())
+    context = SimpleNamespace(parts=parts, present_settings=settings, own_status=lambda: SimpleNamespace(epoch=3))
     return [each.id for each in await check_desk(context) if each.severity == "warning"]
 
 

@@ -30,7 +30,8 @@ async def check_desk(context: Context) -> list[Finding]:
     """Return the findings of a desk or of its site, and none for any other system."""
     settings = context.present_settings
     if settings.desk.here:
-        return list(_at_desk(_own_state(settings), settings.crm.public_url if settings.crm else ""))
+        url = settings.crm.public_url if settings.crm else ""
+        return list(_at_desk(_own_state(settings), url, context.parts.clock.now()))
     if settings.desk.url is None:
         return []
     client = connected_desk(settings)
@@ -68,7 +69,7 @@ def _at_site(state: DeskState, settings: Settings, context: Context) -> Iterator
         yield _age_of_feed(state, "`threefold desk feed` feeds it, or says why it cannot")
 
 
-def _at_desk(state: DeskState, url: str) -> Iterator[Finding]:
+def _at_desk(state: DeskState, url: str, now: datetime) -> Iterator[Finding]:
     if not state.system:
         remedy = f"run at the site: threefold desk connect {url}"
         yield Finding(_FEED, Severity.NOTE, "no site has reported to this desk yet", remedy, subject="desk")
@@ -77,7 +78,8 @@ def _at_desk(state: DeskState, url: str) -> Iterator[Finding]:
         cause = f"the site {state.system} has been silent since {_time(state.heard_at)}"
         consequence = "its database, its line or Threefold there is down"
         remedy = f"if customers are affected, open an incident at {url}"
-        yield Finding(_SILENT, Severity.WARNING, cause, remedy, consequence, "desk", at_once=True)
+        since_s = max(now.timestamp() - state.heard_at, 0.0)
+        yield Finding(_SILENT, Severity.WARNING, cause, remedy, consequence, "desk", since_s, at_once=True)
     else:
         yield Finding(_SILENT, Severity.OK, f"the site {state.system} reports to the desk", subject="desk")
     yield _age_of_feed(state, "run at the site: threefold desk feed")
