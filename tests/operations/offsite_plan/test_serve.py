@@ -199,7 +199,7 @@ async def test_access_needs_the_current_link_and_tls_and_incidents_need_no_crm(t
             ssl.create_default_context(cafile=tmp_path / "tls.pem"),
         )
         page = await pages.get("/")
-        assert "add the section [crm]" in page.words.lower()
+        assert "at an emergency desk" in page.words.lower()
         assert page.headers["cache-control"] == "no-store"
         incident = await pages.open_incident()
         assert (
