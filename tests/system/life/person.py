@@ -22,6 +22,7 @@ from tests.system.life.world import MAX_WAIT_S, UP, Site, World
 
 _UP_AS_ADMIN = f"{UP} --admin {SUPERUSER}"
 _ARCHIVED_FILES = 1010  # --files-later restores a set of up to 1,000 files before the start
+_PITR_S = 1
 _IDLE_S = 20  # PostgreSQL writes a last record up to 15 s after a commit
 _REFUSED = 3
 
@@ -65,7 +66,7 @@ class Person:
         database = f"postgresql://{SUPERUSER}@127.0.0.1:5432/{world.database}"
         wait = "forever" if step.has("forever") else f"{MAX_WAIT_S}s"
         world.init(site, f"--database {database} --name shop --files uploads={DISK}/uploads --max-wait {wait}")
-        site.configure("retention", pitr="1s", daily=0, weekly=0, monthly=0, grace="0s")
+        site.configure("retention", pitr=f"{_PITR_S}s", daily=0, weekly=0, monthly=0, grace="0s")
         _require_start(site.threefold(_UP_AS_ADMIN))
 
     def work(self, site: Site) -> None:
@@ -95,7 +96,9 @@ class Person:
     def prune(self, site: Site) -> None:
         """Takes two snapshots, so that all earlier ones expire. One prune marks them, and the next deletes them."""
         self._until_protected()
-        for job in ("snapshot", "snapshot", "prune", "prune"):
+        self._run_job(site, "snapshot")
+        delay_thread(_PITR_S)  # with both inside the window, an earlier snapshot would have to stay for its beginning
+        for job in ("snapshot", "prune", "prune"):
             self._run_job(site, job)
         if self._before.sites[site.name].role in {Role.PRODUCTION, Role.RIVAL}:
             self._world.expire_moments()
