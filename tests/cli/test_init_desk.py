@@ -14,6 +14,7 @@ from tests.support.ports import free_port
 from threefold.assembly.settings.sections import load
 from threefold.cli.init.desk import _asked
 from threefold.workflows.checks.desk import check_mail
+from threefold.workflows.status.setup_list import setup_list
 
 ANSWERS = "--administrator ada@example.com --company Acme --sender help@example.com --smtp-server 127.0.0.1:1"
 
@@ -50,3 +51,12 @@ def test_the_mail_server_is_tested_with_the_sender_of_the_notices(tmp_path: Path
     (alert,) = inbox.received
     assert "help@example.com" in alert.message["From"]
     assert [each.is_fault for each in asyncio.run(check_mail(context))] == [True]
+
+
+def test_a_desk_is_watched_only_when_a_site_has_connected(tmp_path: Path) -> None:
+    threefold("init", "desk", "--desk", f"http://localhost:{free_port(9)}", *ANSWERS.split(), cwd=tmp_path)
+    settings = load(tmp_path / "desk/threefold.toml")
+    assert "watch" not in [each.key for each in setup_list(settings, None) if each.done]
+    (tmp_path / "desk/crm").mkdir()
+    (tmp_path / "desk/crm/desk.json").write_text("{}")
+    assert "watch" in [each.key for each in setup_list(settings, None) if each.done]

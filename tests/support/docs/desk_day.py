@@ -196,6 +196,10 @@ class Day:
         await expect(page.locator("#incident-timeline")).to_contain_text(recovered, timeout=_SLOW_MS)
         await page.goto(f"{incident}/damage")
         await expect(page.locator("main")).to_contain_text(re.compile(r"36,500.*Nordwind", re.DOTALL))
+        await page.goto(f"{incident}/damage/assumptions")
+        await page.get_by_label("Days of sales history").fill("1000")
+        await page.get_by_label("Days of sales history").press("Enter")
+        await page.get_by_text("only the orders of 730 days").wait_for()
         await page.goto("/desk")
         async with page.expect_download() as download:
             await page.get_by_role("link", name="Export the issues since").click()

@@ -10,11 +10,11 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.cli.shared.output import Output
-from threefold.kernel.desk_protocol import STATE_FILE
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.setup.home import Home
 from threefold.supervisor.stack import Stack
 from threefold.supervisor.up_lock import AS_SERVICE
+from threefold.workflows.status.outside_watch import has_connected_site
 
 
 async def invite_administrator(stack: Stack, output: Output) -> dict[str, Any]:
@@ -40,7 +40,7 @@ def desk_lines(home: Home, url: str, people: dict[str, Any]) -> list[str]:
     else:
         config = escape(shlex.quote(str(home.config)))
         lines += ["To enrol another device:", f"  threefold crm invite YOUR@ADDRESS --again --config {config}"]
-    if not home.settings.path(Path(STATE_FILE)).exists():
+    if not has_connected_site(home.settings):
         kind, _, name = str(home.settings.desk.key).partition(":")
         place = home.settings.path(Path(name)) if kind == "file" else f"the variable {name}"
         lines += ["Then connect the site.", f"Run at the site: threefold desk connect {escape(url)} --admin postgres"]

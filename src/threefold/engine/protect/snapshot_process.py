@@ -1,4 +1,4 @@
-"""Runs `threefold snapshot` as a child of the DRaaS server, at low priority so that it does not delay commits."""
+"""Runs a snapshot or a desk's feed as a child of the DRaaS server, at low priority so that it delays no commit."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def error_of(output: bytes) -> str:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """Terminate the snapshot's process, and kill it if it has not ended after a few seconds."""
+    """Terminate the child process, and kill it if it has not ended after a few seconds."""
     with suppress(ProcessLookupError):
         process.terminate()
         try:

@@ -13,6 +13,7 @@ from datetime import date, timedelta
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Any, Final
 
+from threefold.kernel.desk_protocol import ORDER_DAYS
 from threefold.kernel.errors import BadInput
 from threefold.kernel.text_file import plain_blanks
 
@@ -25,7 +26,6 @@ COLUMNS: Final = {
     "orders": {"id": "text", "customer_id": "text", "amount": "numeric", "currency": "text", "date": "text"},
 }
 _REQUIRED: Final = {"customers": ("id", "name", "email"), "orders": ("id", "amount", "currency", "date")}
-ORDER_HISTORY: Final = timedelta(days=730)
 _MAX_TEXT: Final = 200
 _MAX_PHONE: Final = 40
 _MAX_AMOUNT: Final = 10**13
@@ -90,7 +90,7 @@ def order_of(row: Mapping[str, Any], today: date) -> Record | None:
     amount: Decimal = row["amount"] or Decimal(0)
     is_usable = amount.is_finite() and 0 < amount < _MAX_AMOUNT
     day = _day_of(row["date"] or "")
-    if not is_usable or (day is not None and day < today - ORDER_HISTORY):
+    if not is_usable or (day is not None and day < today - timedelta(days=ORDER_DAYS)):
         return None
     currency = _line(row["currency"]).upper()
     if not re.fullmatch("[A-Z]{3}", currency):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import os
 import socket
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -17,6 +18,7 @@ import psutil
 from threefold.assembly.bootstrap.alerts import heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel.desk_protocol import STATE_FILE
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.threads import in_own_thread
 from threefold.operations.upgrade import registration
@@ -41,6 +43,11 @@ def has_outside_desk(settings: Settings) -> bool:
     """Decide whether an emergency desk is connected that is not known to be on this machine."""
     url = settings.desk.url
     return url is not None and not _is_this_machine(urlsplit(url).hostname or "")
+
+
+def has_connected_site(settings: Settings) -> bool:
+    """Decide whether this is an emergency desk to which a site has connected."""
+    return settings.desk.here and os.path.lexists(settings.folder / STATE_FILE)
 
 
 def _is_this_machine(host: str) -> bool:

@@ -26,7 +26,7 @@ from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.stores.address import is_loopback
 from threefold.workflows.boot_units import enabled_units, has_systemd, service_restart
 from threefold.workflows.checks.site_stores import site_finding, stores_at_site
-from threefold.workflows.status.outside_watch import has_outside_desk, has_outside_heartbeat
+from threefold.workflows.status.outside_watch import has_connected_site, has_outside_desk, has_outside_heartbeat
 
 _THIS_MACHINE: Final = "this machine"
 
@@ -66,7 +66,7 @@ class Host:
     watchers: tuple[str, ...] | None = ()
     restart: str = ""  # the command that restarts the services
     has_desk: bool = False  # an emergency desk on another machine hears from this site
-    is_desk: bool = False
+    has_site: bool = False  # this is an emergency desk, and its site reports to it
 
 
 def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path | None = None) -> list[SetupItem]:
@@ -82,7 +82,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
         watchers=_watchers(status, leader or socket.gethostname()) if status else None,
         restart=service_restart(settings),
         has_desk=has_outside_desk(settings) and all(each.id != "desk-away" for each in faults),
-        is_desk=settings.desk.here,
+        has_site=has_connected_site(settings) and all(each.id != "site-silent" for each in faults),
     )
     drills = status.drills.history if status and status.drills else None
     silent = [store.name for store in status.stores if not store.answers] if status else []
@@ -172,8 +172,8 @@ def _watch(host: Host, receivers: Sequence[str], option: str) -> SetupItem:
         text = "A heartbeat is set: its monitor reports when the calls end."
     elif host.has_desk:
         text = "The emergency desk reports when this site is silent."
-    elif host.is_desk:
-        text = "A site that is connected reports when this desk does not answer."
+    elif host.has_site:
+        text = "The connected site reports when this desk does not answer."
     elif host.has_outside_heartbeat is None and not watchers:
         done, text = None, f"The heartbeat's URL cannot be read, so the loss of {machine} may tell nobody."
     elif watchers is None:
