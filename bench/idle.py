@@ -27,7 +27,7 @@ import psycopg
 
 from bench.counted_stack import CountedStack, Requests, usd_a_year, writes_in
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.create import create_home, random_ports
 from threefold.setup.home import Home
 from threefold.supervisor.restarts import RestartCallbacks

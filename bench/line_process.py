@@ -37,7 +37,7 @@ if __name__ == "__main__":
     if sys.argv[1] == "storage":
         patch.object(Catalog, "put", _put).start()
         if transport != "frames":
-            patch("threefold.kernel.frames.PROTOCOL", "none").start()
+            patch("threefold.kernel.protocols.frames.PROTOCOL", "none").start()
     elif transport == "obstore":
         patch("threefold.storage.stores.clients._direct_arguments", return_value=None).start()
     elif transport == "sftp":

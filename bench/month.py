@@ -31,7 +31,7 @@ import psycopg
 from bench import short_days
 from bench.month_figures import Sample, Trend, take_sample, trends
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
 from threefold.setup.create import free_ports

@@ -25,7 +25,7 @@ _PREFIXES: Final = [kind.prefix for kind in KINDS if kind.forms]
 _PERMANENT: Final = ("epochs", "log seals", "files/claims", "files/runs")  # invariant 4, and files/compaction.py
 _MAX_PERMANENT_KB_A_DAY: Final = 10
 _TOLERANCE: Final = 1.1
-# By how much a figure may also differ, by its unit. The heap keeps freed memory (kernel/malloc.py), and a
+# By how much a figure may also differ, by its unit. The heap keeps freed memory (kernel/machine/malloc.py), and a
 # storage server compacts its journal only above 64 MiB.
 _NOISE: Final = {"MB of memory": 8, "open files": 1, "kB local": 20, "objects": 2, "kB stored": 50}
 _NOISE |= {"MB on disk": 84, "threads": (os.cpu_count() or 1) + 4}  # the threads of asyncio's pool start on demand

@@ -28,7 +28,7 @@ from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.undo import open_records
 from threefold.assembly.settings.sections import load
 from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.process import Server
 
 _ORDER_BYTES = 440  # with its index entries

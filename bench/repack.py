@@ -19,9 +19,9 @@ from tests.support.storage.memory import MemoryStore
 
 from bench.scale_data import SYSTEM, T0, WAL_SEGMENT, Churn, Shape, write_epochs, write_snapshots
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.sparse import Thresholds
 from threefold.storage.quorum import object_keys

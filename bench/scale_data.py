@@ -22,7 +22,7 @@ from threefold.assembly.bootstrap.components import store_configs
 from threefold.assembly.bootstrap.keys import keyring_from
 from threefold.engine.snapshot.needed_log import SnapshotLog
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.setup.home import Home
 from threefold.storage.quorum import object_keys

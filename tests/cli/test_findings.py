@@ -10,7 +10,7 @@ import pytest
 from threefold.cli.status.all_systems import _reasons
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.status.wording import pin_lines, snapshot_line
 from threefold.storage.vault.copy_records import Pin
 

@@ -14,7 +14,7 @@ from threefold.assembly.settings.sections import load
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.engine.check.files import check_queries
-from threefold.engine.files.row_findings import RowSource
+from threefold.engine.files.rows.findings import RowSource
 from threefold.engine.health.applications import Application, presets
 
 

@@ -25,8 +25,8 @@ from tests.support.undo.server import result_of
 from tests.support.waiting import until
 from threefold.console.copies import Copy
 from threefold.engine.recover.folder.destination import read_marker
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.long

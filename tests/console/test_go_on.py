@@ -11,7 +11,7 @@ from tests.console.states import GOING_ON, NOBODY_SAVES, PROTECTED
 from threefold.assembly.settings.sections import Settings, load
 from threefold.console.actions.go_on import preview_of
 from threefold.engine.health.protection import Assessment, Protection
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.status.system_status import ProtectionStatus
 
 

@@ -23,7 +23,7 @@ from threefold.engine.health.files_condition import WantedSet, assess_files
 from threefold.engine.health.history import STEP_S, History
 from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.engine.undo.alerts.beacon import Alert, WatchState
-from threefold.kernel.hints import Shell
+from threefold.kernel.output.hints import Shell
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.watcher import Watcher
 from threefold.workflows.status.setup_list import SetupItem

@@ -20,7 +20,7 @@ from threefold.console.links import Links, Role
 from threefold.console.state import Console
 from threefold.console.systems import Systems
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.file_lock import is_locked
+from threefold.kernel.disk.file_lock import is_locked
 from threefold.setup.create import create_home, random_ports
 
 _SLEEPY = "from threefold.cli import main; from threefold.cli.console import sleep; sleep.UNVISITED_S = 0; main.run()"

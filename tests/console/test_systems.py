@@ -20,10 +20,10 @@ from threefold.console import systems
 from threefold.console.systems import CURRENT_S, System, Systems
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.snapshot.damaged_pages import ServerDamage, record_damage
-from threefold.kernel import keyfile, wrapped_keys
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Opener, Passphrase, wrap
+from threefold.kernel.crypto import keyfile, wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase, wrap
 from threefold.operations.status import prompt_answers
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice

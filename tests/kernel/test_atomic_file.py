@@ -8,8 +8,8 @@ import stat
 
 import pytest
 
-from threefold.kernel import file_lock
-from threefold.kernel.atomic_file import PRIVATE, READABLE, Owner, replace_file
+from threefold.kernel.disk import file_lock
+from threefold.kernel.disk.atomic_file import PRIVATE, READABLE, Owner, replace_file
 
 
 @pytest.mark.parametrize(("mode", "expected"), [(PRIVATE, 0o600), (READABLE, 0o644), (None, 0o640)])

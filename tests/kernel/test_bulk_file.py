@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from threefold.kernel.bulk_file import PIECE_BYTES, BulkFile
+from threefold.kernel.disk.bulk_file import PIECE_BYTES, BulkFile
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="O_DIRECT is Linux's")
 LARGE = 256 * 1024

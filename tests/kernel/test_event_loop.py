@@ -9,7 +9,7 @@ import pytest
 from bench.tls import make_certificate
 
 from tests.support.waiting import HANG_S
-from threefold.kernel.event_loop import EventLoop
+from threefold.kernel.network.event_loop import EventLoop
 
 
 def run(work):

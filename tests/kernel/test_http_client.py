@@ -22,8 +22,8 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.service.command import write_certificate
 from tests.support.waiting import HANG_S
-from threefold.kernel import http_client
-from threefold.kernel.http_client import Fault, NoAnswer, NotSent, Reading, Request, send
+from threefold.kernel.network import http_client
+from threefold.kernel.network.http_client import Fault, NoAnswer, NotSent, Reading, Request, send
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 SECRET = "s3cret"
@@ -166,7 +166,7 @@ async def test_nothing_is_sent_after_the_time_limit(monkeypatch: pytest.MonkeyPa
 def test_the_import_is_late_and_a_lookup_that_hangs_does_not_delay_the_exit() -> None:
     script = """if True:
         import asyncio, contextlib, socket, sys, threading
-        from threefold.kernel.http_client import NoAnswer, Request, send
+        from threefold.kernel.network.http_client import NoAnswer, Request, send
         assert "httpx" not in sys.modules
         socket.getaddrinfo = lambda *query: threading.Event().wait()
         with contextlib.suppress(NoAnswer):

@@ -37,5 +37,5 @@ def test_an_unpacked_archive_names_its_own_folder(tmp_path: Path, monkeypatch) -
 
 def test_the_child_of_an_isolated_python_ignores_the_current_folder(tmp_path: Path) -> None:
     (tmp_path / "this.py").write_text("raise SystemExit(9)")
-    code = "from threefold.kernel.child_process import *; sys.exit(start_child(python_command('this')).wait())"
+    code = "from threefold.kernel.process.child_process import *; sys.exit(start_child(python_command('this')).wait())"
     subprocess.run([sys.executable, "-I", "-c", code], cwd=tmp_path, check=True)

@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.kernel import keyfile, shares, wrapped_keys
+from threefold.kernel.crypto import keyfile, shares, wrapped_keys
+from threefold.kernel.crypto.keys import Keyring, Sealer, key_id_of, new_master
+from threefold.kernel.crypto.shares import RestoredSecret
+from threefold.kernel.crypto.wrapped_keys import Passphrase, WrongOpener
 from threefold.kernel.errors import BadInput, Damaged, UnknownMasterKey
-from threefold.kernel.keys import Keyring, Sealer, key_id_of, new_master
-from threefold.kernel.shares import RestoredSecret
-from threefold.kernel.wrapped_keys import Passphrase, WrongOpener
 
 CHANCE = random.Random(5)
 M0 = new_master(CHANCE.randbytes)

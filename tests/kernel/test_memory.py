@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from threefold.kernel.cores import compute_threads
-from threefold.kernel.memory import free_memory_bytes, memory_bytes
+from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.memory import free_memory_bytes, memory_bytes
 
 _BURST = """
 import time, psutil
-from threefold.kernel import malloc
+from threefold.kernel.machine import malloc
 malloc._QUIET_INTERVAL_S = 0.05
 malloc.return_large_blocks()
 blocks = [b"x" * 100_000 for _ in range(500)]
@@ -27,7 +27,7 @@ while psutil.Process().memory_info().rss > before - 40e6:
 _LEAN = """
 import sys
 from threefold.assembly import telemetry
-from threefold.kernel import http_client
+from threefold.kernel.network import http_client
 telemetry.configure()
 http_client._load()
 assert {"structlog", "httpx"} <= sys.modules.keys()

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from threefold.kernel.memory_file import memory_file
+from threefold.kernel.disk.memory_file import memory_file
 
 
 @pytest.mark.parametrize("inheritable", [True, False])

@@ -14,9 +14,9 @@ from tests.support.monitoring.receivers import tls_context
 from tests.support.token_server import CLIENT_SECRET, USER, token_server
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.mail_login import rejection, with_hint
-from threefold.kernel.oauth import Credentials, Tokens
-from threefold.kernel.tls import client_context
+from threefold.kernel.network.tls import client_context
+from threefold.kernel.protocols.mail_login import rejection, with_hint
+from threefold.kernel.protocols.oauth import Credentials, Tokens
 
 
 class SetClock(SystemClock):

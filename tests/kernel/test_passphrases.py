@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from threefold.assembly.bootstrap import keys
-from threefold.kernel import passphrases, shares, wrapped_keys
+from threefold.kernel.crypto import passphrases, shares, wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.passphrases import printed_form, spellings
+from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.errors import BadInput
-from threefold.kernel.keys import Keyring
-from threefold.kernel.passphrases import printed_form, spellings
-from threefold.kernel.wrapped_keys import Passphrase
 from threefold.setup.create import new_passphrase
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.rate_limit import rate_of
+from threefold.kernel.network.rate_limit import rate_of
 
 
 @pytest.mark.parametrize(("text", "rate"), [("20M", 20e6), ("1.5MB/s", 1.5e6), ("2 MiB/s", 2_097_152)])

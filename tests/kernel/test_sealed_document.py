@@ -14,10 +14,10 @@ from threefold.engine.failover.detection import monitor_report
 from threefold.engine.failover.detection.monitor_report import MonitorReport, PostgresObservation, ProbeResult
 from threefold.engine.failover.switching import steps
 from threefold.engine.health import beacon
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sealed_document import open_object, seal_object
 from threefold.operations.cost import traffic
 from threefold.operations.upkeep import scrub_record
 from threefold.storage.quorum import announcements, degraded, timelines

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from threefold.kernel import secret_file
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import Refused
 
 # The kernel kills the process when it has written ten bytes.
 _KILLED_WRITER = """
 import pathlib, resource, signal, sys
-from threefold.kernel import secret_file
+from threefold.kernel.disk import secret_file
 signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 resource.setrlimit(resource.RLIMIT_FSIZE, (10, 10))

@@ -2,7 +2,7 @@
 
 from tests.support.full_disk import fill
 from tests.support.postgres.cluster import small_disk
-from threefold.kernel.spare_files import SpareFiles
+from threefold.kernel.disk.spare_files import SpareFiles
 
 
 def test_files_come_and_go_although_every_freed_block_is_taken():

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.start_order import MAX_TURN_S, TURNS, after_starts, start_turn, starting_systems
+from threefold.kernel.process.start_order import MAX_TURN_S, TURNS, after_starts, start_turn, starting_systems
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

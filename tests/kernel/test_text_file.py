@@ -12,10 +12,10 @@ import pytest
 from tests.support.sites.settings_text import GOOD, load_good, store_sections
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.values import duration, warn_of_secret
-from threefold.kernel import keyfile
+from threefold.kernel.crypto import keyfile
 from threefold.kernel.errors import BadInput
-from threefold.kernel.text_file import MAX_BYTES, FileMissing, decode, read_text, stripped
-from threefold.kernel.toml_text import parse_toml
+from threefold.kernel.parsing.text_file import MAX_BYTES, FileMissing, decode, read_text, stripped
+from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.operations.cost.measurements import Growth
 from threefold.operations.cost.model import retained_data
 from threefold.operations.cost.prices import parse_prices

@@ -7,7 +7,7 @@ import ssl
 import pytest
 
 from tests.support.monitoring.receivers import tls_context
-from threefold.kernel.text_file import pem_text
+from threefold.kernel.parsing.text_file import pem_text
 from threefold.storage.server.credentials import from_file
 
 LINE = "backup-key 0123456789abcdef0123456789abcdef"

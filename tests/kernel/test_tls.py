@@ -17,8 +17,8 @@ from tests.support.server_certificates import self_signed, served_certificate
 from tests.support.virtual_time import virtual_time
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.tls import ServerCertificate
+from threefold.kernel.network.tls import ServerCertificate
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.ui.web.server import serve_until_cancelled
 
 __all__ = ["virtual_time"]  # a fixture

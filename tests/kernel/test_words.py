@@ -2,7 +2,7 @@
 
 import pytest
 
-from threefold.kernel.words import duration, exact_duration, first_line, plural, sentence, size
+from threefold.kernel.output.words import duration, exact_duration, first_line, plural, sentence, size
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from tests.support.waiting import Polls, until
 from threefold.engine.check.queries import query_primary
 from threefold.engine.check.sessions import session_findings
 from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
-from threefold.engine.files.row_queries import on_primary
+from threefold.engine.files.rows.queries import on_primary
 from threefold.engine.guard.primary import Session
 from threefold.engine.health.active_site import GUARD_SESSION, PrimaryAddress
 from threefold.engine.production.judgement import read_postmaster
@@ -20,7 +20,7 @@ from threefold.engine.protect.primary_watch import PrimaryLink
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.hosts import HostWatch
 from threefold.postgres.sql import read_only_session
 from threefold.setup.administrator import Administrator

@@ -13,7 +13,7 @@ import pytest
 from tests.support import forked
 from tests.support.processes import has_ended
 from tests.support.waiting import until
-from threefold.kernel.child_process import start_child, start_child_async
+from threefold.kernel.process.child_process import start_child, start_child_async
 
 if not forked.IS_ENABLED:
     pytest.skip("processes are not forked here", allow_module_level=True)
@@ -29,7 +29,7 @@ sys.exit("the end")
 """
 PARENT = """
 import sys
-from threefold.kernel.child_process import start_child
+from threefold.kernel.process.child_process import start_child
 start_child([sys.executable, "-c", sys.argv[1]]).wait()
 """
 

@@ -14,7 +14,7 @@ from tests.support.postgres.cluster import cluster
 from tests.support.service.command import threefold
 from tests.support.sites.protect_process import PASSPHRASE, until
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.cores import compute_threads
+from threefold.kernel.machine.cores import compute_threads
 from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.service.backoff import back_off
 from threefold.setup.home import Home

@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.service.command import write_secret
 from tests.support.sites.protect_process import until
-from threefold.kernel import keyfile
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto import keyfile
+from threefold.kernel.crypto.keys import Keyring
 from threefold.workflows.serving.systems import Supervisor
 
 SETTINGS = '[system]\nname = "crm"\ndsn = "host=127.0.0.1"\n[keys]\nmaster = "file:key"\n' + "".join(

@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.service.command import threefold, write_secret
 from tests.support.sites.settings_text import load_good
+from threefold.kernel.disk.variables_file import read_variables
 from threefold.kernel.errors import BadInput
-from threefold.kernel.variables_file import read_variables
 from threefold.service.shell_variables import keep_variables
 
 NEEDED = {

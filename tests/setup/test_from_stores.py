@@ -24,8 +24,8 @@ from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import StepKind
 from threefold.engine.health.applications import Application, presets
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.setup.from_stores import disks
 from threefold.setup.from_stores.folder import draft_of, write_folder
 from threefold.setup.from_stores.given import given_stores

@@ -14,7 +14,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.cli.init.stores import outlook_lines
 from threefold.cli.init.terminal import wrapped
 from threefold.engine.check.activity import ASSUMED, DAY_S, Activity
-from threefold.kernel.finding import Severity
+from threefold.kernel.output.finding import Severity
 from threefold.setup.init_database.outlook import Outlook, outlook_of
 from threefold.setup.init_database.trial import StoreTrial, Trial
 from threefold.storage.terms import worth_sparing

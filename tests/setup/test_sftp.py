@@ -19,8 +19,8 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import WITHHELD, secrets_of, storable_tables
 from threefold.assembly.settings.toml_tables import to_text
 from threefold.engine.protect.log_init import NewLog, open_or_create_log
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.keys import Keyring
 from threefold.service.system_settings import read_folder
 from threefold.setup.create import write_secret
 from threefold.setup.from_stores.given import given_stores

@@ -11,7 +11,7 @@ import pytest
 from tests.support.waiting import outlast, run_ready_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.restart_policy import restart_delay_s
+from threefold.kernel.process.restart_policy import restart_delay_s
 from threefold.setup.create import create_home, random_ports
 from threefold.setup.home import Home
 from threefold.supervisor import restarts

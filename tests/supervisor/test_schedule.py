@@ -13,7 +13,7 @@ from tests.support.waiting import forever
 from threefold.assembly.settings.drill import Drill
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.drill.reports.schedule import DrillSchedule, History
 from threefold.supervisor.restarts import RestartCallbacks
 from threefold.supervisor.schedule import JOBS, Job, Schedule

@@ -14,7 +14,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.waiting import run_ready_tasks, until
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.create import Ports, create_home
 from threefold.setup.home import Home
 from threefold.supervisor import watchdog

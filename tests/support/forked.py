@@ -2,7 +2,7 @@
 
 The imports of a command take about a second of processor time, and the tests start thousands of processes. A fork is a
 real child of its caller, with its own command line, environment and open files. The children that it starts through
-kernel/child_process.py are forks too.
+kernel/process/child_process.py are forks too.
 
 A fork differs from a new interpreter: it has all modules, quick hashes (key_derivation.py), default signal handlers,
 and its fork server as a further child. So tests of imports and of memory use `subprocess`, as do the tests of the
@@ -31,7 +31,7 @@ import psutil
 from tests.support.fork_linux import is_supported
 from tests.support.fork_server import TITLE, server
 from tests.support.forked_program import Program, without_flags
-from threefold.kernel import child_process
+from threefold.kernel.process import child_process
 
 IS_ENABLED = is_supported() and os.environ.get("TF_FORK") != "0"
 _PYTHON = sys.executable

@@ -14,7 +14,7 @@ from typing import ClassVar
 from argon2 import PasswordHasher, profiles
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from threefold.kernel import wrapped_keys
+from threefold.kernel.crypto import wrapped_keys
 from threefold_crm.edge import passwords
 
 RUN_FOLDER = "TF_RUN_FOLDER"  # the variable that names a folder for all processes of one test run

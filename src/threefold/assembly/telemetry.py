@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final, TextIO
 
-from threefold.kernel.lean_import import import_lean
+from threefold.kernel.process.lean_import import import_lean
 
 FORMATS: Final = ("json", "text", "pretty")
 

@@ -32,7 +32,7 @@ from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.installation import manual_folder
-from threefold.kernel.process_image import unblock_stop_signals
+from threefold.kernel.process.process_image import unblock_stop_signals
 from threefold.kernel.report import log_event
 
 _EPILOG: Final = "Documentation: {manual}/tutorial/first-evening.md. Begin with: threefold {verb}"

@@ -7,8 +7,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.file_lock import try_lock
 
 LOCK: Final = "console.lock"
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from threefold.engine.health.cause_words import what_happened
 from threefold.engine.health.causes import Event, Origin, events_of
 from threefold.engine.health.commit_wait import GOES_ON
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.status.system_status import ProtectionStatus
 
 

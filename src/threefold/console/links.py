@@ -13,7 +13,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel import secret_file
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import Damaged, Refused
 from threefold.ui.web.access import matches
 

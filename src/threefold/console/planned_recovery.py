@@ -24,9 +24,9 @@ from threefold.engine.recover.point.after_upgrade import programs_for
 from threefold.engine.recover.wal.feed import room_needed
 from threefold.engine.undo.moments import parse_moment
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
-from threefold.kernel.time_text import clean, iso
-from threefold.kernel.words import duration, size
-from threefold.kernel.zones import check_not_repeated
+from threefold.kernel.output.words import duration, size
+from threefold.kernel.parsing.time_text import clean, iso
+from threefold.kernel.parsing.zones import check_not_repeated
 from threefold.operations.cost.measurements import last_recovery
 from threefold.operations.cost.traffic import Recovered
 from threefold.operations.cost.traffic_recorder import read_record

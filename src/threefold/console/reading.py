@@ -10,9 +10,9 @@ from typing import Generic, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.words import first_line
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.words import first_line
 
 T = TypeVar("T")
 

@@ -14,8 +14,8 @@ from threefold.console.records_site import remove_abandoned_copies
 from threefold.console.restored_files import keep_removing_expired, restored_folders
 from threefold.console.state import Console
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.words import first_line
 from threefold.kernel.report import log_event
-from threefold.kernel.words import first_line
 from threefold.ui.web import server
 from threefold.ui.web.access import Exposure
 

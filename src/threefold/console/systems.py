@@ -16,8 +16,8 @@ from threefold.assembly.settings.sections import Settings
 from threefold.console.reading import Reading
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import NotFound, ThreefoldError
-from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.monitoring.stored_facts import Snapshots, read_snapshots
 from threefold.operations.status.system_status import ProtectionStatus

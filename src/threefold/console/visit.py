@@ -17,9 +17,9 @@ from threefold.console.state import Console
 from threefold.console.systems import System
 from threefold.console.words import TERMS
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.hints import Shell, as_typed
-from threefold.kernel.user_shell import any_shell
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.hints import Shell, as_typed
+from threefold.kernel.output.user_shell import any_shell
+from threefold.kernel.output.words import duration, size
 from threefold.ui.web import assets
 from threefold.ui.web.undo.view import message_parts
 

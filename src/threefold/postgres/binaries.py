@@ -26,9 +26,9 @@ from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.kernel import file_lock
+from threefold.kernel.disk import file_lock
+from threefold.kernel.disk.file_lock import wait_for_lock
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.file_lock import wait_for_lock
 from threefold.kernel.postgres_versions import MAJORS, require_known
 from threefold.postgres.build import BUILD_OPTIONS, missing_options
 

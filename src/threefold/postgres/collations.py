@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.kernel.sql_text import plain_literal
+from threefold.kernel.output.sql_text import plain_literal
 
 DEFAULT_OID: Final = 100  # the database's own collation (catalog/pg_collation.dat)
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.resolver import is_name, resolve
+from threefold.kernel.network.resolver import is_name, resolve
 
 
 async def with_addresses(conninfo: str) -> str:

@@ -18,7 +18,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.host_choice import Host, HostState, Role, Superseded, choose, choose_sole, writable
 from threefold.postgres.host_probe import HostProbe

@@ -13,8 +13,8 @@ import re
 import psycopg
 
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.kernel.finding import Phrase
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.finding import Phrase
+from threefold.kernel.output.sql_text import identifier
 from threefold.postgres import pooler
 
 BACKUP = "taking the base backup"

@@ -16,8 +16,8 @@ from typing import Any
 import psycopg
 from psycopg.rows import dict_row
 
-from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.network.deadline import deadline
 from threefold.postgres import maintenance, pooler, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from threefold.kernel.sql_text import plain_literal
+from threefold.kernel.output.sql_text import plain_literal
 
 # A stored expression that may compare or convert text: it has a collation, a function or type that is not built in, or
 # jsonb, whose strings are compared by the database's collation.

@@ -13,9 +13,9 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from threefold.kernel.disk.variables_file import read_variables
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.user_shell import SYSTEM_PATH
-from threefold.kernel.variables_file import read_variables
+from threefold.kernel.output.user_shell import SYSTEM_PATH
 from threefold.postgres.binaries import Account
 from threefold.service.roles import Role
 from threefold.service.units import Runtime, Service

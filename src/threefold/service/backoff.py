@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.restart_policy import STABLE_S, restart_delay_s
+from threefold.kernel.process.restart_policy import STABLE_S, restart_delay_s
 
 
 async def back_off(state: Path, clock: Clock) -> None:

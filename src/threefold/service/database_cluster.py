@@ -21,7 +21,7 @@ from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file
 from threefold.engine.recover.machine.clusters import RULE_FILES, Cluster, clusters_folder
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.binaries import Account
 from threefold.postgres.server.process import Server
 from threefold.service.database_starters import Starter

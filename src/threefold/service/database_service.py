@@ -29,7 +29,7 @@ from threefold.engine.recover.machine.clusters import Cluster
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import lasting_path
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.folders import links
 from threefold.postgres.server.postmaster import Postmaster, postmaster_of
 from threefold.postgres.server.process import Server

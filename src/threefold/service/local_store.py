@@ -10,8 +10,8 @@ import shlex
 import sys
 from pathlib import Path
 
-from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.process.child_process import python_command
 from threefold.service.system_settings import load_variables
 from threefold.setup.home import Home
 

@@ -15,10 +15,10 @@ from typing import Final
 from threefold.assembly.bootstrap.components import primary_of, store_configs
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
 from threefold.assembly.settings.sections import Settings, load
+from threefold.kernel.disk.variables_file import usable_variables
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.hints import as_typed
-from threefold.kernel.user_shell import calling_shell, naming_settings
-from threefold.kernel.variables_file import usable_variables
+from threefold.kernel.output.hints import as_typed
+from threefold.kernel.output.user_shell import calling_shell, naming_settings
 from threefold.postgres.binaries import Account
 from threefold.service.account import check_reads, find_account
 from threefold.service.roles import Role

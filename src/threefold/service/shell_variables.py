@@ -20,12 +20,12 @@ from typing import Final
 import psutil
 
 from threefold.assembly.settings.sections import Settings
-from threefold.kernel import secret_file
-from threefold.kernel.atomic_file import Owner, replace_file
+from threefold.kernel.disk import secret_file
+from threefold.kernel.disk.atomic_file import Owner, replace_file
+from threefold.kernel.disk.variables_file import without_variables
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import package_folder
-from threefold.kernel.user_shell import SYSTEM_PATH
-from threefold.kernel.variables_file import without_variables
+from threefold.kernel.output.user_shell import SYSTEM_PATH
 from threefold.service.account import find_account
 from threefold.service.system_settings import SystemSettings, is_override, read_folder
 from threefold.service.take_over import up_runs

@@ -10,9 +10,9 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import BadInput
-from threefold.kernel.user_shell import program_for_sudo
+from threefold.kernel.output.user_shell import program_for_sudo
+from threefold.kernel.process.child_process import python_command
 
 
 def as_root(arguments: Sequence[str]) -> list[str]:

@@ -21,7 +21,7 @@ from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.assembly.settings.web import Console
 from threefold.kernel.errors import BadInput, Fenced
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.service.roles import SHARED_ROLES, Role, service_name
 from threefold.service.system_settings import VARIABLES_FILE, SystemSettings, check_shared_environment

@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
 from threefold.assembly.settings.system_files import is_crm_only, load_system
+from threefold.kernel.disk.variables_file import LOADED_FILE, read_variables, usable_variables
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.variables_file import LOADED_FILE, read_variables, usable_variables
 from threefold.storage.stores.environment import IDENTITY
 
 VARIABLES_FILE: Final = "THREEFOLD_VARIABLES_FILE"

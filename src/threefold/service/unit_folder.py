@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.atomic_file import READABLE, replace_file
+from threefold.kernel.disk.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.installation import lasting_python
 from threefold.service.roles import Role, is_bridge, parse_unit

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.stop_mark import POWER_OFF, STOP_MARK
+from threefold.kernel.process.stop_mark import POWER_OFF, STOP_MARK
 from threefold.service.roles import bridge_name
 from threefold.setup.service_state import SERVICE_STATE, production_dir
 

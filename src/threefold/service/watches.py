@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.check.files_survey import survey
-from threefold.engine.files.watch_limit import advised_watches
+from threefold.engine.files.watching.watch_limit import advised_watches
 from threefold.kernel.clock import SystemClock
 
 _MIN_WATCHES: Final = 2**20  # a new set has no folders yet; this is enough for 150,000 attachments of Zammad

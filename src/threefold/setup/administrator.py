@@ -24,7 +24,7 @@ from threefold.engine.health.manager import SIGNS_QUERY, Manager, Tool, recognis
 from threefold.engine.health.manager_advice import RELOAD, admit, change, drop_slot
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn

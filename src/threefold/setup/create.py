@@ -18,12 +18,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel import keyfile, wrapped_keys
+from threefold.kernel.crypto import keyfile, wrapped_keys
+from threefold.kernel.crypto.hardening import keep_out_of_dumps
+from threefold.kernel.crypto.keys import Keyring, new_master
+from threefold.kernel.crypto.passphrases import ALPHABET, GROUP_CHARACTERS, GROUPS
+from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.hardening import keep_out_of_dumps
-from threefold.kernel.keys import Keyring, new_master
-from threefold.kernel.passphrases import ALPHABET, GROUP_CHARACTERS, GROUPS
-from threefold.kernel.wrapped_keys import Passphrase
 from threefold.setup.home import CRM_USER, REPLICATION_USER
 from threefold.setup.ports import localhost_problem, port_problem
 from threefold.setup.unattended import Unattended

@@ -22,7 +22,7 @@ from threefold.engine.health.agent_links import STAND_IN
 from threefold.engine.health.manager import Manager
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database

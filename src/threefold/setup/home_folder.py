@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from threefold.kernel.spare_files import SpareFiles
+from threefold.kernel.disk.spare_files import SpareFiles
 
 
 @dataclass(frozen=True, slots=True)

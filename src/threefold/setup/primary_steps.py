@@ -21,7 +21,7 @@ from threefold.engine.health.commit_rules import (
 from threefold.engine.health.manager import Manager, Tool, is_ours
 from threefold.engine.health.manager_advice import NAMES, RELOAD, REMOVE_HOOK, change, standby_names
 from threefold.kernel.errors import Refused
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 from threefold.storage.vault.server_record import grant_rules
 
 

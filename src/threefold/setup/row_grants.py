@@ -13,7 +13,7 @@ from typing import Any, Final
 import psycopg
 
 from threefold.engine.health.applications import Application, presets
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 _Connection = psycopg.Connection[dict[str, Any]]
 

@@ -13,10 +13,10 @@ import tomlkit
 from threefold.assembly.settings.desk import KEY_FILE
 from threefold.assembly.settings.sections import load_tables
 from threefold.assembly.settings.toml_tables import off_paths, with_key, without_off
-from threefold.kernel import text_file
-from threefold.kernel.atomic_file import Owner, owner_of, replace_file
+from threefold.kernel.disk.atomic_file import Owner, owner_of, replace_file
 from threefold.kernel.errors import BadInput
-from threefold.kernel.toml_text import parse_toml
+from threefold.kernel.parsing import text_file
+from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.setup.from_stores.review import GROUPS
 from threefold.setup.from_stores.successor import replace_settings
 from threefold.setup.unattended import Unattended

@@ -13,9 +13,9 @@ from pydantic import ValidationError
 from threefold.assembly.settings.alerts import REFERENCE_PREFIXES, Alerts
 from threefold.assembly.settings.values import wait_limit
 from threefold.kernel.errors import BadInput
-from threefold.kernel.loopback import is_loopback
-from threefold.kernel.phone_address import EXAMPLES, names_phone
-from threefold.kernel.text_file import plain_blanks
+from threefold.kernel.network.loopback import is_loopback
+from threefold.kernel.parsing.text_file import plain_blanks
+from threefold.kernel.protocols.phone_address import EXAMPLES, names_phone
 from threefold.setup.init_database.dialogue import Dialogue
 
 URL_KEYS: Final = ("phone", "webhook", "heartbeat")

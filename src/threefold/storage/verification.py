@@ -5,8 +5,8 @@ Filling, scrub and unhide verify an object before they copy it, because a damage
 
 from __future__ import annotations
 
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import open_object
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import open_object
 from threefold.storage.files import objects as file_objects
 from threefold.storage.kinds import LASTING_BEACONS, kind_of
 from threefold.storage.quorum import object_keys

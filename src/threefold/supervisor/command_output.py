@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
-from threefold.kernel.notes import Detail, with_kind
+from threefold.kernel.output.notes import Detail, with_kind
 
 # An error of the command is raised here with the same class, and so with the same exit code.
 _KINDS: Final = {error.kind: error for error in (BadInput, Refused, Fenced, Unavailable, Damaged, NotFound)}

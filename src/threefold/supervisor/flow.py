@@ -16,9 +16,9 @@ from typing import Any, Protocol
 from threefold.assembly.bootstrap.crm_plugin import INSTALL_HINT, runs_crm
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold.kernel.notes import Detail
-from threefold.kernel.planned import SetUpMark
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.process.planned import SetUpMark
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.supervisor.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.supervisor.restarts import RestartCallbacks, beside
 from threefold.supervisor.schedule import Schedule

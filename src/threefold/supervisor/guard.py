@@ -16,8 +16,8 @@ from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.guard.process_lock import running_pid, runs_this_version, stop_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.notes import Detail
-from threefold.kernel.restart_policy import restart_delay_s
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.process.restart_policy import restart_delay_s
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 from threefold.supervisor.up_lock import OWN_GUARD
 

@@ -11,8 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.atomic_file import READABLE, replace_file
-from threefold.kernel.planned import HAND_OVER, handed_over
+from threefold.kernel.disk.atomic_file import READABLE, replace_file
+from threefold.kernel.process.planned import HAND_OVER, handed_over
 
 UP: Final = "threefold-up"
 

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.process_image import unblock_stop_signals
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.process_image import unblock_stop_signals
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor import hand_over
 from threefold.supervisor.guard import GuardKeeper

@@ -22,8 +22,8 @@ from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.folder.destination import MARKER, disk_errors
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.folders import sync_folder
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.setup.existing_primary import ExistingPrimary

@@ -16,8 +16,8 @@ from typing import Any
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.restart_policy import MAX_DELAY_S, STABLE_S, restart_delay_s
-from threefold.kernel.words import first_line
+from threefold.kernel.output.words import first_line
+from threefold.kernel.process.restart_policy import MAX_DELAY_S, STABLE_S, restart_delay_s
 from threefold.supervisor.processes import Child
 
 

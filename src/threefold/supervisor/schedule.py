@@ -16,10 +16,10 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Damaged, ThreefoldError
-from threefold.kernel.notes import Detail
+from threefold.kernel.output.notes import Detail
 from threefold.supervisor.restarts import RestartCallbacks, report, with_hint
 
 _MAX_SLEEP_S: Final = 30.0  # the wall clock may be set, or the machine suspended

@@ -17,8 +17,8 @@ from typing import Any
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.planned import SetUpMark
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.planned import SetUpMark
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor.command_output import CommandOutput
 from threefold.supervisor.log_files import limit_logs

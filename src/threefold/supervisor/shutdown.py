@@ -19,8 +19,8 @@ from typing import Final
 import psutil
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk.spare_files import SpareFiles
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.spare_files import SpareFiles
 from threefold.postgres.server.pid_file import read_pid_file
 from threefold.supervisor.up_lock import is_free, read_holder
 

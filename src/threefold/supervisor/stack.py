@@ -24,9 +24,9 @@ from threefold.engine.recover.files.file_sets import only_files_remain
 from threefold.engine.recover.folder.destination import refuse_running
 from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.file_lock import is_locked
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.process.threads import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.setup.home import Home

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final, cast
 
-from threefold.kernel.child_process import python_command, start_child
+from threefold.kernel.disk.file_lock import try_lock
+from threefold.kernel.disk.spare_files import overwrite
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.file_lock import try_lock
-from threefold.kernel.spare_files import overwrite
+from threefold.kernel.process.child_process import python_command, start_child
 
 LOCK: Final = "up.lock"
 AS_SERVICE: Final = "THREEFOLD_UP_IS_SERVICE"  # set in the unit that runs `up`

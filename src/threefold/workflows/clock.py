@@ -11,7 +11,7 @@ from threefold.assembly.bootstrap.upkeep import policy_of, stores_elsewhere
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.storage.stores.store_time import seconds_ahead
 from threefold.storage.vault.retention import RetentionPolicy
 

@@ -21,7 +21,7 @@ from threefold.engine.health.acceptance import meaningless, quoted
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
 from threefold.engine.health.files_condition import fault_id
 from threefold.kernel.errors import BadInput
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 _COPY_THE_KEY: Final = "delete it from [system], or copy the key from the hint of `threefold status`"
 

@@ -13,7 +13,7 @@ from threefold.assembly.bootstrap.components import Components, config_of, open_
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import together
+from threefold.kernel.output.words import together
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.requests import Answer

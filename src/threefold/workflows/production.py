@@ -22,7 +22,7 @@ from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.workflows.idle_leader import awake_leader
 

@@ -22,8 +22,8 @@ from uuid import UUID
 import psycopg
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.network.deadline import deadline
 from threefold_crm.datalog.presence import Presence, Visit
 from threefold_crm.model.actor import SYSTEM, Actor
 from threefold_crm.model.record_types import CUSTOMER_READABLE

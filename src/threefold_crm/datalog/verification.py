@@ -22,7 +22,7 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold.kernel.errors import Damaged, NotFound
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold_crm.datalog import history
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Connection, Row

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Response
+from threefold.kernel.network.http_client import Response
 from threefold_crm.edge.device_client import DeviceClient
 
 FILED: Final = 201

@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Request, Response, send
+from threefold.kernel.network.http_client import Request, Response, send
 from threefold_crm.edge.device_client import DeviceClient, Form
 
 DECISION: Final = "We work from the second site until the main site is rebuilt."

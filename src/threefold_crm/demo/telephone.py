@@ -14,9 +14,9 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.webhook import verify_signature
+from threefold.kernel.disk import secret_file
+from threefold.kernel.protocols.webhook import verify_signature
 from threefold.operations.calls.switch_record import Centre
 from threefold.setup.create import free_ports
 from threefold.supervisor.processes import Child, accepts_connections, wait_until_ready

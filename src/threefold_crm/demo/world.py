@@ -16,7 +16,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.kernel.clock import Clock
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.home import CRM_USER, Home
 from threefold.supervisor.servers import PROTECT
 from threefold.supervisor.stack import PRIMARY, Stack

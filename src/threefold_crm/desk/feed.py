@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 from uuid import UUID
 
-from threefold.kernel.desk_protocol import FeedResult
+from threefold.kernel.protocols.desk_protocol import FeedResult
 from threefold_crm.desk import staging
 from threefold_crm.model import opt_outs
 from threefold_crm.model.record_types import NO_COMPANY

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Final
 from uuid import uuid5
 
-from threefold.kernel.words import moment
+from threefold.kernel.output.words import moment
 from threefold_crm.readiness.incidents import tables
 from threefold_crm.readiness.incidents.timeline import file_entries
 from threefold_crm.request_context import Connection, Row, Tx

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.kernel.atomic_file import replace_file
 from threefold.kernel.clock import Clock
-from threefold.kernel.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
+from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
 from threefold_crm.desk import clearing, feed, outage
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Forbidden

@@ -9,8 +9,8 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 
 BackgroundTask = Callable[[], Awaitable[None]]
 

@@ -19,8 +19,8 @@ from typing import Final
 import psycopg
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.deadline import shut_down
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.network.deadline import shut_down
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold_crm.model.serving_site import Outage
 from threefold_crm.sql.database import Database
 

@@ -18,7 +18,7 @@ from joserfc.util import urlsafe_b64encode
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Request, Response, send_blocking
+from threefold.kernel.network.http_client import Request, Response, send_blocking
 
 _TIMEOUT_S: Final = 20.0
 _MAX_RESPONSE_BYTES: Final = 64 << 20

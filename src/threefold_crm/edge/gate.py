@@ -29,8 +29,8 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from threefold.kernel import desk_protocol
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.protocols import desk_protocol
 from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge import headers, idempotency, read_only_state, request_context, sessions
 from threefold_crm.edge.components import Edge

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.metrics import Histogram, Metric, Sample
+from threefold.kernel.output.metrics import Histogram, Metric, Sample
 from threefold_crm.edge.gate import ANY_NAME as HEALTH_PATHS
 from threefold_crm.edge.gate import is_public
 from threefold_crm.sql.database import Database

@@ -13,7 +13,7 @@ from typing import Final
 
 from starlette.types import Message, Receive
 
-from threefold.kernel.desk_protocol import HEARTBEAT_PATH
+from threefold.kernel.protocols.desk_protocol import HEARTBEAT_PATH
 from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge.errors import TooLarge
 from threefold_crm.edge.headers import RequestHeaders

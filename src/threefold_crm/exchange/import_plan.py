@@ -17,7 +17,7 @@ from dataclasses import astuple, replace
 from itertools import islice
 from typing import IO, Any, Final
 
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold_crm.exchange import csv_reading, import_rules, import_values, table_layout
 from threefold_crm.exchange.csv_reading import Sheet
 from threefold_crm.exchange.import_rules import RowError

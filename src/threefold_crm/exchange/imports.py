@@ -20,8 +20,8 @@ from psycopg.types.json import Jsonb
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 from threefold_crm.exchange import (
     file_kinds,
     file_reading,

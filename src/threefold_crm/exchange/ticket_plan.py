@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import astuple
 from typing import IO, Any, Final
 
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold_crm.exchange import column_names, csv_reading, import_rules
 from threefold_crm.exchange.csv_reading import Sheet
 from threefold_crm.exchange.import_plan import LISTED, ImportPlan, Progress, _next_batch, as_uuid, lookup, same_name

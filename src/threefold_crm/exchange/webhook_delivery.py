@@ -17,8 +17,8 @@ from uuid import UUID
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 from threefold_crm.datalog import feed
 from threefold_crm.exchange import webhook_rules
 from threefold_crm.exchange.webhook_sending import WebhookClient, WebhookResponse

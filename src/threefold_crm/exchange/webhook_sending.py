@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-from threefold.kernel.http_client import Fault, NoAnswer, NotSent, Reading, Request, send
-from threefold.kernel.resolver import resolve
+from threefold.kernel.network.http_client import Fault, NoAnswer, NotSent, Reading, Request, send
+from threefold.kernel.network.resolver import resolve
 from threefold_crm.exchange import webhook_rules
 from threefold_crm.model.errors import Invalid
 

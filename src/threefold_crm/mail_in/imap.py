@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.mail_login import MAILBOX_HINT, rejection, without_secrets, xoauth2
-from threefold.kernel.oauth import Tokens
-from threefold.kernel.tls import client_context
+from threefold.kernel.network.tls import client_context
+from threefold.kernel.protocols.mail_login import MAILBOX_HINT, rejection, without_secrets, xoauth2
+from threefold.kernel.protocols.oauth import Tokens
 from threefold_crm.mail_in.parser import HEAD_SIZE, MAX_MESSAGE_SIZE
 
 _TIMEOUT_S: Final = 30.0  # for each read and write of the socket

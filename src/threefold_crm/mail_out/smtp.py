@@ -19,9 +19,9 @@ import aiosmtplib
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.mail_login import LoginRejected, rejection, with_hint
-from threefold.kernel.oauth import Tokens
-from threefold.kernel.tls import client_context
+from threefold.kernel.network.tls import client_context
+from threefold.kernel.protocols.mail_login import LoginRejected, rejection, with_hint
+from threefold.kernel.protocols.oauth import Tokens
 from threefold_crm.mail_out.compose import Composed
 from threefold_crm.mail_out.rules import Outcome, Result, outcome_of_reply
 

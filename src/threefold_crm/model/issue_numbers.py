@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from threefold.kernel.time_text import clean
+from threefold.kernel.parsing.time_text import clean
 
 _NUMBER: Final = re.compile(r"# ?([1-9][0-9]{0,8})\b|^(?:issue )?([1-9][0-9]{0,8})$", re.IGNORECASE)
 

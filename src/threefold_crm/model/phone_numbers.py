@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from threefold.kernel.time_text import clean
+from threefold.kernel.parsing.time_text import clean
 
 SEPARATOR: Final = "; "  # between several numbers in one text
 _NUMBER: Final = re.compile(r"(?:tel:? ?)?[0-9 +()./-]+", re.IGNORECASE)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.ui.printing.protection_words import (
     EXPLANATIONS,
     WORDS,

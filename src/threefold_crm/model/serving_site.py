@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.ui.printing.protection_words import Level
 from threefold_crm.model.protection import ProtectionState
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.time_text import read_moment
+from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.model import written_dates, written_numbers, written_values
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.errors import InvalidValue as InvalidValue  # noqa: PLC0414 - part of this interface

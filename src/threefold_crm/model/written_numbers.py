@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Final
 
-from threefold.kernel.time_text import clean
+from threefold.kernel.parsing.time_text import clean
 from threefold_crm.model.errors import InvalidValue
 
 _MAX_LENGTH: Final = 60

@@ -9,7 +9,7 @@ import zlib
 from datetime import UTC, date, datetime
 from typing import Any, Final
 
-from threefold.kernel.words import size
+from threefold.kernel.output.words import size
 from threefold_crm.model.money import money
 from threefold_crm.model.phone_numbers import dialled, is_one_number
 from threefold_crm.model.record_types import PRIORITIES

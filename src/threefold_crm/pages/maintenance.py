@@ -14,8 +14,8 @@ from urllib.parse import parse_qsl
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.time_text import read_moment
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
+from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.model.errors import Invalid, InvalidValue
 from threefold_crm.model.record_types import Field, FieldType
 from threefold_crm.model.validation import parse_text

@@ -26,7 +26,7 @@ from fastapi.responses import HTMLResponse
 from jinja2 import pass_context
 from jinja2.runtime import Context
 
-from threefold.kernel.desk_protocol import ORDER_DAYS
+from threefold.kernel.protocols.desk_protocol import ORDER_DAYS
 from threefold.ui.web import assets
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import Actor, Role

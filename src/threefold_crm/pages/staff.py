@@ -15,7 +15,7 @@ from fastapi import Request, Response
 from starlette.datastructures import FormData, UploadFile
 
 from threefold.kernel.errors import NotFound
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Forbidden, Invalid
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, RecordType

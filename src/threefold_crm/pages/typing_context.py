@@ -12,7 +12,7 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.time_text import read_moment
+from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.model.validation import Writing
 
 FIELDS: Final = ("typed_zone", "typed_at")

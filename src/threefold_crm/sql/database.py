@@ -29,8 +29,8 @@ from psycopg.rows import dict_row
 from psycopg_pool import AsyncConnectionPool, PoolTimeout
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.network.deadline import shut_down
 from threefold_crm.model.actor import Actor
 from threefold_crm.model.database_errors import translate_error
 from threefold_crm.model.errors import NotSaved

@@ -27,8 +27,8 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import dict_row
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.deadline import deadline
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.network.deadline import deadline
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold_crm.request_context import Connection, Row
 
 _CHECK_INTERVAL_S: Final = 1.0

@@ -20,8 +20,8 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.process.child_process import python_command
 from threefold.operations.drill.commands import Command, private_home, running
 from threefold.operations.drill.copy import Copy, Login, rows_of
 from threefold.operations.drill.result import Check

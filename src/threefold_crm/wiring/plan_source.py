@@ -14,7 +14,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.offsite_plan.copies import Json, Position
 from threefold.operations.offsite_plan.stored_plan import Reading
 from threefold_crm.datalog.change_hub import publish_once

@@ -20,8 +20,8 @@ from threefold.engine.failover.deficiency import Deficiency
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.output.finding import Finding
 from threefold.operations.status.change_probe import ChangeProbe
 from threefold.operations.status.recent import MAX_AGE_S, RecentAnswers
 from threefold.operations.status.system_status import ProtectionStatus

@@ -16,9 +16,9 @@ import psycopg
 
 from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.desk_protocol import STATE_FILE
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.words import first_line
+from threefold.kernel.output.words import first_line
+from threefold.kernel.protocols.desk_protocol import STATE_FILE
 from threefold.operations.offsite_plan.web import PLAN_ENTRANCE
 from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks

@@ -15,7 +15,7 @@ from threefold.cli.guard import recorder_process
 from threefold.cli.guard.recorder_process import RecorderProcess
 from threefold.engine.guard.watch import Order
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 
 COPY = "import sys\nfor line in sys.stdin:\n    with open(sys.argv[1], 'a') as file: file.write(line)"
 

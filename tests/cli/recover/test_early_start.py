@@ -14,7 +14,7 @@ from threefold.cli.recover.later import sets_that_may_follow
 from threefold.cli.shared.output import Output
 from threefold.engine.recover.files.file_sets import RecoveredSet
 from threefold.kernel.errors import Damaged
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from threefold.cli.recover.files import FilesOutcome
-from threefold.engine.files.restore_result import Restored
+from threefold.engine.files.restoring.result import Restored
 from threefold.engine.recover.files.file_sets import RecoveredSet
 
 

@@ -10,7 +10,7 @@ from tests.support.plain_output import unwrapped
 from threefold.cli.recover.brief import brief
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.notes import Detail, Doubt, StoreAway
+from threefold.kernel.output.notes import Detail, Doubt, StoreAway
 
 
 @pytest.mark.parametrize(

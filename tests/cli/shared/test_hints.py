@@ -19,8 +19,8 @@ from tests.support.command_tree import commands
 from tests.support.docs.grammar import parser, problem
 from threefold.cli.records import view as records_view
 from threefold.cli.shared.invocation import for_shell, invocation, use_settings
-from threefold.kernel.hints import Shell, as_typed, commands_in
-from threefold.kernel.user_shell import program_for_sudo
+from threefold.kernel.output.hints import Shell, as_typed, commands_in
+from threefold.kernel.output.user_shell import program_for_sudo
 from threefold.setup.home import SUPERUSER_FILE, admin_option
 
 _SUDO = Shell(sudo="sudo ", is_root=False, settings="--config F", folder="dr", system="dr")

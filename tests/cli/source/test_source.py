@@ -17,7 +17,7 @@ from threefold.engine.source.follower import CopyPromoted
 from threefold.engine.source.observation import CopyFacts
 from threefold.engine.source.session import refuse_shared
 from threefold.kernel.errors import Fenced, Refused
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring.endpoint import TARGETS_VARIABLE
 
 

@@ -14,7 +14,7 @@ from threefold.cli.status.released import with_release_as_cause
 from threefold.engine.health.commit_wait import PrimaryState, problems
 from threefold.engine.health.judgement import Core, Setup, Surroundings, judge
 from threefold.engine.health.protection import Commits, LeaderSeen
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.setup import primary_steps
 from threefold.setup.existing_primary import ExistingPrimary
 

@@ -17,8 +17,8 @@ from threefold.engine.health.judgement import Core, Setup, Surroundings, degrade
 from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.engine.undo.alerts.beacon import WatchState
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.notes import Doubt, StoreAway
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.notes import Doubt, StoreAway
 from threefold.operations.recovery_time.estimate import DEFAULT_RATES
 from threefold.operations.recovery_time.outlook import Outlook
 from threefold.operations.status.system_status import SystemStatus

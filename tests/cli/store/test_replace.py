@@ -17,10 +17,10 @@ from threefold.cli.store.options import ReplaceOptions
 from threefold.engine.health.beacon import StoreLine
 from threefold.engine.protect.store_replacement import change_membership
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver

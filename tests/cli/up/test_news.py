@@ -15,7 +15,7 @@ from threefold.cli.up.log_printer import LogPrinter
 from threefold.cli.up.news import News
 from threefold.engine.health.judgement import Health
 from threefold.engine.health.protection import Assessment, Commits, Protection
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.state_log import StateLog
 from threefold.setup.home_folder import HomeFolder

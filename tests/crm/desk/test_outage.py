@@ -11,8 +11,8 @@ from uuid import uuid4
 import pytest
 
 from tests.support.crm.desk import SITE, Desk
-from threefold.kernel.desk_protocol import Heartbeat, Sender
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.protocols.desk_protocol import Heartbeat, Sender
 from threefold_crm.desk import issues
 from threefold_crm.desk.site_link import SiteLink
 from threefold_crm.model.actor import SYSTEM

@@ -15,8 +15,8 @@ import pytest
 from tests.support.crm.sent_files import MULTIPART, multipart
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.stores.store import Unknown
 from threefold_crm.edge import deferrable, intake_pieces

@@ -21,8 +21,8 @@ from tests.support.processes import Process
 from tests.support.sites.lost_site import Machine
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Site, site
 from tests.support.waiting import until
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.postgres.server.process import Server
 from threefold.storage.kinds import unknown_keys
 from threefold.storage.stores.store import list_keys

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
 from threefold_crm.pages.durations import MAX_MINUTES, minutes_of
 
 

@@ -17,9 +17,9 @@ from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.finding import Finding
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.ui.printing.protection_words import Level
 from threefold_crm.model.protection import ProtectionState, WaitCause

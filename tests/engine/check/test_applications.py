@@ -7,7 +7,7 @@ import pytest
 from threefold.engine.check.applications import of_left_out, written_after_row
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.left_out import Coverage
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 
 def without_keys(found: list[Application], sets: list[str], accept: list[str] | None = None) -> list[Finding]:

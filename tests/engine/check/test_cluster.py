@@ -16,7 +16,7 @@ from threefold.engine.health.primary_facts import Facts, NodeFacts
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.finding import Severity
+from threefold.kernel.output.finding import Severity
 from threefold.postgres.sql import read_only_session
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary

@@ -13,8 +13,8 @@ from threefold.engine.check import files, files_survey
 from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
 from threefold.engine.check.files_survey import Survey
 from threefold.engine.check.queries import query_primary
-from threefold.engine.files.references import Folder
-from threefold.engine.files.watch_limit import WatchLimit
+from threefold.engine.files.rows.references import Folder
+from threefold.engine.files.watching.watch_limit import WatchLimit
 from threefold.engine.health.files_beacon import SetStatus
 from threefold.kernel.clock import SystemClock
 

@@ -8,7 +8,7 @@ from tests.support.postgres.suspended import without_background_writer
 from threefold.engine.check.queries import judge, query_primary, try_replication
 from threefold.engine.health.primary_facts import Override
 from threefold.kernel.errors import BadInput
-from threefold.kernel.finding import Severity
+from threefold.kernel.output.finding import Severity
 from threefold.postgres.binaries import installed_extensions
 from threefold.postgres.build import missing_options
 from threefold.postgres.replication.connection import ReplicationLink

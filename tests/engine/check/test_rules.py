@@ -11,7 +11,7 @@ from threefold.cli.shared.wrapping import wrap
 from threefold.engine.check.rules import judge
 from threefold.engine.health.commit_rules import our_ack_is_required, parse_standby_names
 from threefold.engine.health.primary_facts import DatabaseFacts, Facts, Override, StandbyFacts
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 SETTINGS = {
     "archive_mode": "off",

@@ -20,7 +20,7 @@ from threefold.engine.failover.detection.monitor_report import (
     encode,
     key_of,
 )
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 
 _OK, _SILENT, _REFUSED = ProbeResult.OK, ProbeResult.SILENT, ProbeResult.REFUSED
 _STORES = ("S1", "S2", "S3")

@@ -22,8 +22,8 @@ from threefold.engine.failover.detection.monitor_report import (
 )
 from threefold.engine.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
 from threefold.engine.failover.detection.sentinel import changes
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 
 KEYRING = Keyring(bytes(32))
 NONCE = bytes(range(12))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from threefold.engine.failover.preflight import FailoverReadiness, check_readiness
-from threefold.kernel.finding import Severity
+from threefold.kernel.output.finding import Severity
 
 READY = FailoverReadiness(
     policy="automatic",

@@ -36,7 +36,7 @@ from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.engine.failover.detection.postgres_probe import PostgresProbe
 from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 
 pytestmark = pytest.mark.long
 

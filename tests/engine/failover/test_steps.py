@@ -36,8 +36,8 @@ from threefold.engine.failover.switching.steps import (
     key_of,
     may_follow,
 )
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key
 from threefold.storage.quorum.requests import Create, FanOut, Pause, Read, Request
 from threefold.storage.quorum.store_status import Format

@@ -16,7 +16,7 @@ from tests.support.sites.protect_process import SYNC, Process, until
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.uploads import Uploads, save
 from tests.support.waiting import HANG_S, Polls
-from threefold.kernel.file_lock import is_locked
+from threefold.kernel.disk.file_lock import is_locked
 
 BOTH = "FIRST 2 (threefold, threefold_files)"
 SETS = """

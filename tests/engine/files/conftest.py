@@ -5,9 +5,11 @@ from contextlib import closing
 import psutil
 import pytest
 
-from threefold.engine.files import plain_files, restore_workers, watch
-from threefold.engine.files.fanotify import Group, handle_of
-from threefold.engine.files.workers import Worker
+from threefold.engine.files.restoring import small_files as restore_workers
+from threefold.engine.files.sources import plain_files
+from threefold.engine.files.sources.workers import Worker
+from threefold.engine.files.watching import watch
+from threefold.engine.files.watching.fanotify import Group, handle_of
 
 
 class Mounts:

@@ -8,9 +8,9 @@ from datetime import timedelta
 import pytest
 
 from tests.support.storage.files import doubts, keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.engine.files import absence
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.observer import Primary
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing import absence
+from threefold.engine.files.watching.observer import Primary
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
 

@@ -9,10 +9,10 @@ import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder
 from tests.support.waiting import HANG_S
-from threefold.engine.files.agent import Agent
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.keeper import Keeper
-from threefold.engine.files.observer import Primary, ProtectedSet
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing.agent import Agent
+from threefold.engine.files.storing.keeper import Keeper
+from threefold.engine.files.watching.observer import Primary, ProtectedSet
 from threefold.engine.health.files_beacon import find_agent, write_agent
 from threefold.kernel.errors import Fenced, Unavailable
 from threefold.storage.files.object_keys import RUNS

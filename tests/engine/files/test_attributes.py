@@ -13,11 +13,12 @@ import pytest
 from tests.support.storage.attributes import ACCESS, DEFAULT, access_in, acl
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet
-from threefold.engine.files import folder, keeper, volumes
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.mounts import parse_mounts
-from threefold.engine.files.restore import Existing, Restored, restore_files
-from threefold.kernel.progress import NoProgress
+from threefold.engine.files.restoring.restore import Existing, Restored, restore_files
+from threefold.engine.files.sources import folder, volumes
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.sources.mounts import parse_mounts
+from threefold.engine.files.storing import keeper
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files import attributes
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.set_stores import SetStores
@@ -89,7 +90,7 @@ async def test_files_are_stored_where_attributes_cannot_be_listed(root: Path, mo
 
 async def test_an_upgrade_adds_attributes_and_reads_no_other_file(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     stores = memory_set()
-    monkeypatch.setattr("threefold.engine.files.observer._DOUBT_NS", -(10**18))
+    monkeypatch.setattr("threefold.engine.files.watching.observer._DOUBT_NS", -(10**18))
     with monkeypatch.context() as released:
         released.setattr(folder, "_ATTRIBUTES_READ", 0)
         released.setattr(os, "listxattr", lambda *_, **__: [])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 
 from tests.support.storage.written_versions import FOLDER, WrittenSet
-from threefold.engine.files import browse
+from threefold.engine.files.restoring import browse
 from threefold.storage.files.catalogue import open_catalogue
 
 

@@ -18,9 +18,9 @@ from tests.support.storage.seaweedfs import seaweedfs
 from tests.support.storage.store_servers import Server
 from threefold.assembly.bootstrap.files_bucket import open_bucket
 from threefold.assembly.settings.sections import load
-from threefold.engine.files import bucket as module
-from threefold.engine.files.bucket import Bucket
-from threefold.engine.files.source import Stat
+from threefold.engine.files.sources import bucket as module
+from threefold.engine.files.sources.bucket import Bucket
+from threefold.engine.files.sources.source import Stat
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.storage.files.version import sort_key
 from threefold.storage.stores.address import location_of

@@ -7,10 +7,10 @@ import pytest
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
 from tests.support.waiting import outlast
-from threefold.engine.files import browse
-from threefold.engine.files.changes import Stamp
-from threefold.engine.files.dating import time_of_change
-from threefold.kernel.time_text import read_moment
+from threefold.engine.files.restoring import browse
+from threefold.engine.files.sources.changes import Stamp
+from threefold.engine.files.storing.dating import time_of_change
+from threefold.kernel.parsing.time_text import read_moment
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.version import Kind, Version

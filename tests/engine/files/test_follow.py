@@ -5,13 +5,13 @@ import os
 import pytest
 
 from tests.support.storage.files import memory_set, store_folder, write_files
-from threefold.engine.files.folder import Folder, followed_folders
-from threefold.engine.files.restore import restore_files
-from threefold.engine.files.source import excluding
+from threefold.engine.files.restoring.restore import restore_files
+from threefold.engine.files.sources.folder import Folder, followed_folders
+from threefold.engine.files.sources.source import excluding
 from threefold.engine.standby.files_copy import FilesCopy
 from threefold.engine.standby.files_place import CopyPlace
 from threefold.kernel.errors import Refused
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.report import discard_event
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
@@ -20,7 +20,7 @@ from threefold.storage.files.choice import Moment
 @pytest.fixture
 async def stores(tmp_path, monkeypatch):
     for module in ("restore", "sweep"):
-        monkeypatch.setattr(f"threefold.engine.files.{module}.sync_file_system", lambda _: None)
+        monkeypatch.setattr(f"threefold.engine.files.restoring.{module}.sync_file_system", lambda _: None)
     write_files(tmp_path, {"root/first": b"1", "disk/12/contract": b"signed"})
     (tmp_path / "root/2026").symlink_to(tmp_path / "disk")
     await store_folder(stores := memory_set(), tmp_path / "root", source=Folder(tmp_path / "root", follow=["2026"]))

@@ -9,10 +9,12 @@ from dataclasses import replace
 import pytest
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
-from threefold.engine.files import busy, links, observer
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.source import excluding
-from threefold.kernel.time_text import read_moment
+from threefold.engine.files.reporting import busy
+from threefold.engine.files.sources import links
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.sources.source import excluding
+from threefold.engine.files.watching import observer
+from threefold.kernel.parsing.time_text import read_moment
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.notices import Notice, add_notices
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, stored_contents, write_files
 from tests.support.storage.scrubbing import damage
 from tests.support.waiting import until
-from threefold.engine.files.lost_content import assess_set
+from threefold.engine.files.restoring.lost_content import assess_set
 from threefold.engine.health import integrity, integrity_signal
 from threefold.engine.health.files_beacon import AgentStatus, SetStatus, write_agent
 from threefold.engine.health.integrity import FILES, INTACT, read_integrity, record_integrity

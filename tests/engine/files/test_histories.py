@@ -21,10 +21,10 @@ from tests.support.sampling import sampled
 from tests.support.storage.files import Keeping, memory_set, stored_contents, write_files
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import next_poll
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.keeper import Keeper
-from threefold.engine.files.later_record import Mark, RecordWriter, State
-from threefold.engine.files.observer import Primary, ProtectedSet
+from threefold.engine.files.later.record import Mark, RecordWriter, State
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing.keeper import Keeper
+from threefold.engine.files.watching.observer import Primary, ProtectedSet
 from threefold.kernel.errors import Fenced, NotFound
 from threefold.storage.files import set_stores
 from threefold.storage.files.choice import Horizon, Moment, Recovery

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.files import write_files
-from threefold.engine.files.hold import Hold, check_hold, on_lines, restored_to, write_hold
+from threefold.engine.files.restoring.hold import Hold, check_hold, on_lines, restored_to, write_hold
 from threefold.kernel.errors import Refused
 
 RECOVERED = {"aside/docs/.keep": b"", "aside/docs/a/offer": b"offer", "aside/key": b"the old key"}

@@ -14,11 +14,12 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import run_ready_tasks
-from threefold.engine.files import batch, intake, keeper, observer, recorder
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.mounts import remote_file_system
-from threefold.engine.files.observer import Primary
-from threefold.engine.files.source import excluding
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.sources.mounts import remote_file_system
+from threefold.engine.files.sources.source import excluding
+from threefold.engine.files.storing import batch, intake, keeper, recorder
+from threefold.engine.files.watching import observer
+from threefold.engine.files.watching.observer import Primary
 from threefold.kernel.errors import Fenced, ThreefoldError
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.journal_writer import fence

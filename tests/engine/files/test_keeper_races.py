@@ -7,9 +7,10 @@ from datetime import timedelta
 import pytest
 
 from tests.support.storage.files import Keeping, keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.engine.files import intake, observer
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.observer import Primary, ProtectedSet
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing import intake
+from threefold.engine.files.watching import observer
+from threefold.engine.files.watching.observer import Primary, ProtectedSet
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.storage.files import compaction

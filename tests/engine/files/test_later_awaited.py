@@ -15,11 +15,11 @@ import pytest
 from tests.support.storage.files import Keeping, keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.written_versions import found_in
 from tests.support.waiting import until
-from threefold.engine.files import later_restore
-from threefold.engine.files.hold import Hold, check_hold, write_hold
-from threefold.engine.files.later_record import RecordWriter, State, remove_record
-from threefold.engine.files.observer import Primary
-from threefold.kernel.progress import NoProgress
+from threefold.engine.files.later import bringing as later_restore
+from threefold.engine.files.later.record import RecordWriter, State, remove_record
+from threefold.engine.files.restoring.hold import Hold, check_hold, write_hold
+from threefold.engine.files.watching.observer import Primary
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Recovery
 from threefold.storage.files.set_stores import SetStores
@@ -47,7 +47,7 @@ async def _half_restored(
             await go_on.wait()
         return await stage(*arguments, **options)
 
-    monkeypatch.setattr("threefold.engine.files.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.engine.files.restoring.restore.sync_file_system", lambda _: None)
     monkeypatch.setattr(later_restore, "restore_files", paused)
     monkeypatch.setattr(later_restore, "_BATCH_FILES", (len(PLACED), 100))
     async with open_catalogue(stores.another()) as catalogue:

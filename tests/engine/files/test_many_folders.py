@@ -10,9 +10,9 @@ from inotify_simple import INotify
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
 from tests.support.waiting import until
-from threefold.engine.files import marks, observer, watch
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.watch_limit import WatchLimit
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.watching import marks, observer, watch
+from threefold.engine.files.watching.watch_limit import WatchLimit
 from threefold.storage.files.catalogue import open_catalogue
 
 FILES = {f"{number}/a/b/file": b"1" for number in range(8)}

@@ -8,11 +8,11 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, stored_contents, write_files
 from tests.support.storage.narrow_line import NarrowLine
 from tests.support.waiting import delay
-from threefold.engine.files.agent import Agent
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.observer import ProtectedSet
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing.agent import Agent
+from threefold.engine.files.watching.observer import ProtectedSet
 from threefold.engine.health.files_beacon import find_agent
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files.journal_writer import JournalWriter
 from threefold.storage.files.objects import Entry
 

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.support.storage.files import keeping, memory_set, stored_contents, write_files
-from threefold.engine.files import file_watches
+from threefold.engine.files.watching import file_watches
 from threefold.storage.files.catalogue import open_catalogue
 
 

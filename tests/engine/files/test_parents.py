@@ -14,13 +14,13 @@ from tests.support.storage.attributes import ACCESS, acl
 from tests.support.storage.files import keeping, memory_set, store_folder, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet
 from tests.support.waiting import next_poll
-from threefold.engine.files.parents import guessed_parent_notes
-from threefold.engine.files.restore import restore_files
-from threefold.engine.files.source import excluding
+from threefold.engine.files.restoring.parents import guessed_parent_notes
+from threefold.engine.files.restoring.restore import restore_files
+from threefold.engine.files.sources.source import excluding
 from threefold.engine.recover.files.later_sets import LaterSets
 from threefold.engine.standby.files_copy import FilesCopy
 from threefold.engine.standby.files_place import CopyPlace
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact

@@ -7,14 +7,14 @@ from contextlib import closing
 import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.engine.files import folder as folder_module
-from threefold.engine.files import plain_files
-from threefold.engine.files.backlog import Backlog
-from threefold.engine.files.changes import Change, Stamp
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.plain_files import PlainFiles
-from threefold.engine.files.stored import StoredFiles
-from threefold.engine.files.workers import Worker
+from threefold.engine.files.sources import folder as folder_module
+from threefold.engine.files.sources import plain_files
+from threefold.engine.files.sources.changes import Change, Stamp
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.sources.plain_files import PlainFiles
+from threefold.engine.files.sources.workers import Worker
+from threefold.engine.files.storing.backlog import Backlog
+from threefold.engine.files.storing.stored import StoredFiles
 from threefold.storage.files.block_table import BlockTable
 from threefold.storage.files.choice import NO_LIMIT
 from threefold.storage.files.version import Version, encode, sort_key
@@ -113,7 +113,7 @@ async def test_a_small_scan_and_one_for_which_no_commit_waits_start_no_process(r
 
 
 async def test_a_restart_with_processes_stores_what_changed_before_and_during_its_scan(root, request, monkeypatch):
-    monkeypatch.setattr("threefold.engine.files.observer._DOUBT_NS", -1)
+    monkeypatch.setattr("threefold.engine.files.watching.observer._DOUBT_NS", -1)
     monkeypatch.setattr(folder_module, "_GROUP_FILES", (2, 4))
     await store_folder(stores := memory_set(), root)
     workers, receive = request.getfixturevalue("workers"), Worker.receive

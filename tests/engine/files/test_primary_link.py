@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from threefold.engine.files.primary_link import measure_ahead
+from threefold.engine.files.storing.primary_link import measure_ahead
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
-from threefold.engine.files.references import Fault, Folder, Reference, check_references
+from threefold.engine.files.rows.references import Fault, Folder, Reference, check_references
 from threefold.kernel.errors import BadInput
 
 in_module = pytest.mark.asyncio(loop_scope="module")

@@ -14,11 +14,12 @@ import pytest
 
 from tests.support.postgres.cluster import small_disk
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
-from threefold.engine.files import holes, restore_disk
-from threefold.engine.files import restore as module
-from threefold.engine.files.restore import Existing, Restored, restore_files
+from threefold.engine.files.restoring import disk as restore_disk
+from threefold.engine.files.restoring import restore as module
+from threefold.engine.files.restoring.restore import Existing, Restored, restore_files
+from threefold.engine.files.sources import holes
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
 from threefold.storage.vault.chunker import CHUNK_BYTES
@@ -215,7 +216,7 @@ async def test_a_full_disk_leaves_no_half_file_and_the_next_run_continues(
 
     with monkeypatch.context() as patch:
         patch.setattr(holes, "write_at", until_full)
-        patch.setattr("threefold.engine.files.restore_list._READ_PLAIN_BYTES", 1)
+        patch.setattr("threefold.engine.files.restoring.work_list._READ_PLAIN_BYTES", 1)
         with pytest.raises(Unavailable, match=f"the disk of {tmp_path} is full"):
             await _restore(written, tmp_path)
     assert found_in(tmp_path) == {b"": FOLDER, b"small": b"1"}

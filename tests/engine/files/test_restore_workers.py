@@ -13,18 +13,20 @@ from tests.engine.files.test_restore import LARGE, TREE, _restore, _stored
 from tests.support.postgres.cluster import small_disk
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, found_in
 from tests.support.waiting import until
-from threefold.engine.files import restore_disk, restore_room, restore_workers
-from threefold.engine.files.restore import Existing
-from threefold.engine.files.restore_writer import ContentWriter
-from threefold.engine.files.workers import Worker
+from threefold.engine.files.restoring import disk as restore_disk
+from threefold.engine.files.restoring import room as restore_room
+from threefold.engine.files.restoring import small_files as restore_workers
+from threefold.engine.files.restoring.restore import Existing
+from threefold.engine.files.restoring.writer import ContentWriter
+from threefold.engine.files.sources.workers import Worker
 from threefold.kernel.errors import Unavailable
 from threefold.storage.files import attributes
 from threefold.storage.files.version import Flag
 
 PARENT = """
 import sys
-from threefold.engine.files.workers import Worker
-worker = Worker("threefold.engine.files.plain_files")
+from threefold.engine.files.sources.workers import Worker
+worker = Worker("threefold.engine.files.sources.plain_files")
 worker.begin(None)
 print(flush=True)
 sys.stdin.read()

@@ -12,19 +12,19 @@ from tests.support.storage.files import keeping, memory_set, write_files
 from threefold.assembly.bootstrap.files_rows import coverage_of, references_by_database, row_source
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files import row_queries
-from threefold.engine.files.agent import Agent
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.observer import ProtectedSet
-from threefold.engine.files.row_findings import RowSource, without_files
-from threefold.engine.files.row_lookup import Pace, Ready, RowLookup
-from threefold.engine.files.rows_elsewhere import find_elsewhere
+from threefold.engine.files.rows import queries as row_queries
+from threefold.engine.files.rows.elsewhere import find_elsewhere
+from threefold.engine.files.rows.findings import RowSource, without_files
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing.agent import Agent
+from threefold.engine.files.storing.row_lookup import Pace, Ready, RowLookup
+from threefold.engine.files.watching.observer import ProtectedSet
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.files_beacon import AgentStatus, SetStatus, write_agent
 from threefold.engine.health.left_out import Coverage
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.status.recent import RecentAnswers
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary

@@ -12,8 +12,9 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from threefold.assembly.bootstrap.files_secrets import all_excluded, store_keys, withheld
 from threefold.assembly.settings.store import Store
-from threefold.engine.files import intake, keeper, observer
-from threefold.engine.files.folder import Folder
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing import intake, keeper
+from threefold.engine.files.watching import observer
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.set_stores import SetStores

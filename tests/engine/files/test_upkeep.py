@@ -14,9 +14,9 @@ from tests.support.sites.upgrading import Build, earlier_build
 from tests.support.storage.files import stored_contents, write_files
 from tests.support.waiting import next_poll
 from threefold.assembly.bootstrap.files import set_stores
-from threefold.kernel import keyfile
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto import keyfile
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.storage.stores.store import list_keys
 
 pytestmark = pytest.mark.long

@@ -9,8 +9,8 @@ import pytest
 
 from threefold.engine.guard.folder import GuardFolder
 from threefold.engine.guard.process_lock import running_pid, take_lock
-from threefold.kernel import machine_id
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.machine import machine_id
 
 
 @pytest.fixture

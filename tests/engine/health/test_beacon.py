@@ -13,7 +13,7 @@ from threefold.engine.health.commit_wait import (
 )
 from threefold.engine.health.history import History
 from threefold.engine.health.line import LineReport
-from threefold.kernel.keys import NONCE_BYTES, Keyring
+from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.lsn import Lsn
 
 KEYRING = Keyring(bytes(32))

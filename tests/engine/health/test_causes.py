@@ -9,7 +9,7 @@ from threefold.engine.health.cause_words import what_happened
 from threefold.engine.health.causes import ON_OWN_DISK, Origin, events_of
 from threefold.engine.health.commit_wait import WAIT, Effect, commit_finding, stalled_agent
 from threefold.engine.health.protection import Commits, LeaderSeen
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 AGENT_STALLS = Commits((commit_finding(Effect.BLOCKED, WAIT + stalled_agent("threefold_files")),))
 ALL_SILENT = judged(commits=AGENT_STALLS, seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from threefold.engine.health.history import STEP_S, STEPS, History, StepMean
-from threefold.kernel.metrics import Histogram
+from threefold.kernel.output.metrics import Histogram
 
 NOW = 15_000_000.0 * STEP_S
 

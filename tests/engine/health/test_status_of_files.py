@@ -14,7 +14,7 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import Site, until
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S
-from threefold.engine.files.hold import Hold, hold_file, write_hold
+from threefold.engine.files.restoring.hold import Hold, hold_file, write_hold
 
 
 async def _until(status: StatusCommand, said: str) -> dict[str, Any]:

@@ -9,7 +9,7 @@ import pytest
 from tests.support.applications.odoo_tables import add_module
 from threefold.assembly.bootstrap.files_rows import coverage_of
 from threefold.assembly.settings.files import FileSet
-from threefold.engine.files.source import excluding
+from threefold.engine.files.sources.source import excluding
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.database_pattern import excluded_in_each
 from threefold.engine.health.uncovered import find_uncovered

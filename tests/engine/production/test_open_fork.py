@@ -10,7 +10,7 @@ from threefold.engine.production.open_fork import LAPSES_AFTER, OpenFork
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import Cause, Succession
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 
 NOW = datetime(2026, 11, 22, tzinfo=UTC)
 FORK = OpenFork(part=1, lsn=500, parted_at=NOW, host="office", copy="a", seen_at=NOW)

@@ -16,7 +16,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
 from tests.support.processes import pid_has_ended
 from tests.support.sites.protect_process import Process, Site, site, until
-from threefold.kernel.file_lock import is_locked
+from threefold.kernel.disk.file_lock import is_locked
 
 
 async def _until_agent_started(protecting: Process, times: int) -> int:

@@ -13,8 +13,8 @@ from tests.support.postgres.cluster import folder, small_disk
 from tests.support.sites.protect_process import MASTER, NAMES, PASSPHRASE, Site, commit_clients, site, until
 from tests.support.storage.products import Missing
 from tests.support.storage.store_servers import rclone
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 
 OTHER_KEY = bytes(range(1, 33))
 

@@ -21,11 +21,11 @@ from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.protect import leader_loop
 from threefold.engine.protect.catch_up_fence import FenceDeps, FencedLog, fence_for
 from threefold.engine.protect.replica import Replica
+from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Fenced, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sealed_document import nonce_from
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import segment_name
 from threefold.storage.quorum import degraded, kept_data

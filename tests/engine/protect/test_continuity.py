@@ -19,8 +19,8 @@ from threefold.engine.protect.continuity import (
 from threefold.engine.protect.part_report import recoverable_range
 from threefold.engine.protect.snapshot_process import error_of
 from threefold.kernel.errors import Refused
-from threefold.kernel.finding import Severity
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Severity
 from threefold.postgres.replication.slots import reason_of
 from threefold.postgres.wal.timeline import lines_before, parse_history
 from threefold.storage.quorum.history import EarlierPart, Span

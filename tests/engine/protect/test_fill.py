@@ -10,7 +10,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.engine.protect.fill import fill, fill_joined
 from threefold.engine.protect.fill_later import SecondLook
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules

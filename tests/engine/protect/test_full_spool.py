@@ -13,7 +13,7 @@ from threefold.engine.protect.spool_file import MAX_FRAME_BYTES
 from threefold.engine.protect.spool_manager import SpoolLocation, SpoolManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 
 
 @pytest.mark.parametrize("frames_that_fit", [0, 1])

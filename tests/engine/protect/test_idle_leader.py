@@ -38,8 +38,8 @@ from threefold.engine.undo.alerts.follower import LogFollower
 from threefold.engine.undo.alerts.primary_end import PrimaryEnd
 from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.operations.monitoring.condition import condition_of
 from threefold.operations.status.seen import leader_seen

@@ -26,8 +26,8 @@ from threefold.engine.protect.log_init import Log
 from threefold.engine.protect.production_gate import ProductionGate
 from threefold.engine.protect.stream import Durability, _Arrival
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import SlotInUse

@@ -32,10 +32,10 @@ from threefold.engine.protect.log_init import Log
 from threefold.engine.protect.primary_watch import PrimaryWatch
 from threefold.engine.protect.stream import Durability
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.messages import WalData
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.history import encode_start

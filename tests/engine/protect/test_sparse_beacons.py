@@ -27,9 +27,9 @@ from threefold.engine.protect.election import Contender, Election, TakeoverObser
 from threefold.engine.protect.idleness import Idleness
 from threefold.engine.undo.alerts.follower import LogFollower
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.monitoring.condition import condition_of
 from threefold.operations.status.seen import stores_seen
 from threefold.storage.stores.store import Unknown

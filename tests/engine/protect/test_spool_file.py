@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from threefold.engine.protect.spool_file import SpoolFile
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.degraded import Declaration

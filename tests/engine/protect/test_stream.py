@@ -14,7 +14,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S
 from threefold.engine.protect.stream import Durability, Stream
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.server.process import chown_tree
 from threefold.storage.quorum.appender import Appender

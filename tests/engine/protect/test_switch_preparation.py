@@ -11,8 +11,8 @@ from threefold.engine.health.active_site import ActiveSite
 from threefold.engine.protect.read_ahead import ReadAhead
 from threefold.engine.protect.site_poll import IDLE_S, STREAMING_S, SitePoll
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.postgres.liveness import LivenessWatch, Work
 from threefold.storage.quorum.entry_cache import EntryCache
 

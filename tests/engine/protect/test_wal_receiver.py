@@ -10,7 +10,7 @@ import pytest
 
 from threefold.engine.protect import wal_receiver
 from threefold.engine.protect.epoch import NewEpochError
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.heirs import Heir
 from threefold.storage.quorum.history import encode_start

@@ -16,12 +16,12 @@ from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.epoch import Epoch
 from threefold.engine.protect.log_init import Log
 from threefold.engine.protect.stream import Durability
-from threefold.kernel import frames
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.features import Feature, FeatureGate
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.protocols import frames
 from threefold.postgres.replication.messages import WalData
 from threefold.storage.quorum.constants import WIDE_WINDOW, WINDOW
 from threefold.storage.quorum.history import encode_start

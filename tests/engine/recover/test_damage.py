@@ -28,9 +28,9 @@ from tests.support.storage.stored_data import (
 from threefold.engine.recover.plan.targets import Latest, Target, parse_target
 from threefold.engine.recover.request import RecoveryRequest
 from threefold.engine.recover.run import recover
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import Gone, Unknown
 
@@ -288,7 +288,7 @@ async def test_unreachable_store_is_not_treated_as_lost(whole: StoredData, tmp_p
 
 async def test_wrapped_key_damaged_on_two_stores_is_read_from_the_third(whole: StoredData) -> None:
     from threefold.assembly.bootstrap.keys import unwrap_from_stores
-    from threefold.kernel.wrapped_keys import Passphrase
+    from threefold.kernel.crypto.wrapped_keys import Passphrase
     from threefold.storage.stores.health import HealthBook
     from threefold.storage.stores.observed import ObservedStore
 

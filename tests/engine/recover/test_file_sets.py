@@ -34,7 +34,7 @@ from threefold.engine.recover.verification.findings import (
 from threefold.engine.recover.verification.verify import VerifyReport
 from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.moment_format import moment_json
@@ -46,7 +46,7 @@ DOCS: dict[bytes, Content] = {b"": FOLDER, b"a": b"first", b"b": b"second"}
 @pytest.fixture
 async def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> WrittenSet:
     """The database is recovered into ``data``. The sets were the folder ``live`` and the file ``live/etc/key``."""
-    monkeypatch.setattr("threefold.engine.files.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.engine.files.restoring.restore.sync_file_system", lambda _: None)
     (tmp_path / "data").mkdir()
     pending = {"target": "latest", "moment": moment_json(Moment(0, 1))}
     marker = {"finished": True, "finished_at": "2200-01-01T00:00:00Z", "files": pending}

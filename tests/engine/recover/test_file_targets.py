@@ -17,14 +17,16 @@ import pytest
 from tests.support.storage.files import memory_set, store_folder, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
 from threefold.cli.recover.files import FilesOutcome, _with_settings
-from threefold.engine.files import restore_disk, restore_room, sweep
-from threefold.engine.files.hold import Hold, check_hold, restored_to, write_hold
+from threefold.engine.files.restoring import disk as restore_disk
+from threefold.engine.files.restoring import room as restore_room
+from threefold.engine.files.restoring import sweep
+from threefold.engine.files.restoring.hold import Hold, check_hold, restored_to, write_hold
 from threefold.engine.recover.files import set_restore
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.moment_format import moment_json
 from threefold.storage.files.set_stores import SetStores
@@ -36,7 +38,7 @@ Mount = Callable[..., None]
 @pytest.fixture
 def mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mount]:
     """Mounts at a place with the given options. The database is recovered into ``data``."""
-    monkeypatch.setattr("threefold.engine.files.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.engine.files.restoring.restore.sync_file_system", lambda _: None)
     monkeypatch.setattr(set_restore, "ends_with_container", lambda _: False)
     pending = {"target": "latest", "moment": moment_json(Moment(0, 1))}
     marker = {"finished": True, "finished_at": "2200-01-01T00:00:00Z", "files": pending}

@@ -21,7 +21,7 @@ from threefold.engine.recover.snapshot.file_writer import FilePosition, NeededCh
 from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer

@@ -21,10 +21,10 @@ from threefold.engine.recover.snapshot.comparison import compare
 from threefold.engine.recover.snapshot.file_writer import create_files
 from threefold.engine.recover.snapshot.restore import restore
 from threefold.engine.recover.wal.pg_wal import WalFiles
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import File, Tablespace
 from threefold.storage.vault.pack import ChunkLocation

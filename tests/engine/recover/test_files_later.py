@@ -16,15 +16,18 @@ import pytest
 
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
-from threefold.engine.files import later_outline, later_placing, later_restore, restore_disk
-from threefold.engine.files.later_record import restore_left
+from threefold.engine.files.later import bringing as later_restore
+from threefold.engine.files.later import outline as later_outline
+from threefold.engine.files.later import placing as later_placing
+from threefold.engine.files.later.record import restore_left
+from threefold.engine.files.restoring import disk as restore_disk
 from threefold.engine.health.files_beacon import RestoreLeft
 from threefold.engine.recover.files import set_restore
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.engine.recover.plan.targets import Latest
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.moment_format import moment_json
@@ -94,7 +97,7 @@ class Recovery:
 
 @pytest.fixture
 async def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Recovery:
-    monkeypatch.setattr("threefold.engine.files.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.engine.files.restoring.restore.sync_file_system", lambda _: None)
     monkeypatch.setattr(later_outline, "MAX_SMALL_FILES", 2)
     monkeypatch.setattr(later_restore, "_BATCH_FILES", (2, 2))
     docs = WrittenSet(source=str(tmp_path / "live"))

@@ -24,7 +24,7 @@ from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import found_in
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.files import set_stores
-from threefold.engine.files.later_record import read_state
+from threefold.engine.files.later.record import read_state
 from threefold.engine.recover.folder.running_mark import is_present
 from threefold.postgres.server.process import Server
 from threefold.storage.files.catalogue import open_catalogue

@@ -34,7 +34,7 @@ from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
 from threefold.storage.files.moment_format import parse_moment

@@ -16,7 +16,7 @@ from tests.support.storage.files import write_files
 from tests.support.storage.seaweedfs import SECRET
 from tests.support.storage.versioned_bucket import ADMINISTRATOR, BUCKET, VersionedBucket, versioned_bucket
 from tests.support.waiting import Polls
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 
 LOCKED = ("S1", "S2")
 CONFIRMING = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND flush_lsn IS NOT NULL"

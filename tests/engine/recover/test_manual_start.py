@@ -15,7 +15,7 @@ from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.request import RecoveryRequest
 from threefold.engine.recover.run import recover
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.control import read_control, read_limits
 from threefold.postgres.server.process import Server
 

@@ -8,8 +8,8 @@ from tests.support.sites.recovery import CLOCK
 from tests.support.storage.memory import MemoryStore
 from threefold.engine.protect.log_init import NewLog, open_or_create_log
 from threefold.engine.recover.plan.partial_log import read_partial_log
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Refused
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.history import Span, encode_start

@@ -34,7 +34,7 @@ from threefold.engine.recover.verification.findings import (
 )
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import BadInput, Damaged, Refused
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
 from threefold.storage.vault.chunk_store import Vault
 

@@ -32,7 +32,7 @@ from threefold.engine.recover.reuse import other_files, replacement
 from threefold.engine.recover.reuse.old_folder import OldFolder, find_old_folder
 from threefold.engine.recover.run import recover
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 
 MB = 2**20
 SETTINGS = {"wal_keep_size": "64MB", "autovacuum": "off"}

@@ -28,7 +28,7 @@ from threefold.engine.protect.settings_recorder import SettingsRecorder
 from threefold.engine.recover.plan.targets import Latest, RestorePoint, Time
 from threefold.engine.recover.settings.access_rules import write_access_rules
 from threefold.engine.snapshot.server_record import observe_configuration
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault

@@ -17,7 +17,7 @@ from threefold.engine.recover.machine.sort_history import later_machines
 from threefold.engine.standby.machine_fit import MachineFit, first_needs
 from threefold.engine.undo.past.sort_order import SortOrderGuard
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.vault.chunk_store import Vault

@@ -13,8 +13,8 @@ from tests.support.postgres.cluster import folder
 from tests.support.sites.protect_process import NAMES, Site, site
 from tests.support.sites.recovery import CLOCK
 from tests.support.waiting import outlast
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.storage.stores.store import Locked, NotLocked, Page, Unknown
 
 LOCKED = ("documents/", "keys/", "timelines/", "wal/", "packs/", "snapshots/", "switches/", "members/")

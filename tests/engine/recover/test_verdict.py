@@ -17,7 +17,7 @@ from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.point.verdict import Verdict, verdict_of
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.notes import FilesDoubt
+from threefold.kernel.output.notes import FilesDoubt
 from threefold.storage.quorum.degraded import PERIODS, Declaration
 
 COMMIT, IDLE = (datetime(2027, 1, 2, hour, tzinfo=UTC) for hour in (10, 12))

@@ -4,7 +4,7 @@ from tests.support.storage.stored_data import CLOCK, KEYRING, SEGMENT, EpochWrit
 from threefold.engine.recover.plan.log import open_quorum_log
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import fence
 from threefold.storage.quorum.object_keys import timeline_key

@@ -35,9 +35,9 @@ from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.plan.targets import Immediate, Latest
 from threefold.engine.recover.snapshot.restore import restore
 from threefold.engine.snapshot.run import SnapshotInfo
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.replication.wal_summaries import Truncations
 from threefold.postgres.server.process import chown_tree
 from threefold.storage.vault.chunk_store import Vault

@@ -7,7 +7,7 @@ from pydantic import ValidationError
 
 from threefold.assembly.settings.snapshot import Snapshot
 from threefold.kernel.errors import Refused
-from threefold.kernel.snapshot_memory import MIN_LIMIT_BYTES, buffers_within
+from threefold.kernel.machine.snapshot_memory import MIN_LIMIT_BYTES, buffers_within
 
 
 def test_sizes_are_read_as_people_write_them() -> None:

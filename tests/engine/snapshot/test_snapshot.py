@@ -26,7 +26,7 @@ from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.snapshot.run import take_snapshot
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.replication.backup_events import BackupEvent
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.messages import ArchiveData

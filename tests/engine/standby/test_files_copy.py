@@ -14,15 +14,15 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Link, WrittenSet, found_in
 from tests.support.waiting import until
-from threefold.engine.files import restore_room
-from threefold.engine.files.restore import restore_files
-from threefold.engine.files.restore_writer import Writer
-from threefold.engine.files.source import excluding
+from threefold.engine.files.restoring import room as restore_room
+from threefold.engine.files.restoring.restore import restore_files
+from threefold.engine.files.restoring.writer import Writer
+from threefold.engine.files.sources.source import excluding
 from threefold.engine.standby import files_copy
 from threefold.engine.standby.files_copy import CopyState, FilesCopy
 from threefold.engine.standby.files_place import CopyPlace
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
 

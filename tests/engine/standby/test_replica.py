@@ -26,7 +26,7 @@ from threefold.engine.recover.conf_files.settings_files import of_file
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.replica import make_replica
 from threefold.kernel.errors import Refused
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
 

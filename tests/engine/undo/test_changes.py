@@ -15,7 +15,7 @@ from tests.support.postgres.wal_log import KEEP_WAL, begin_log, commit, wal_log
 from threefold.engine.undo.log import changes
 from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.errors import BadInput
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 
 OLD = [pytest.mark.postgres15, pytest.mark.long]
 TOASTED = "(SELECT string_agg(md5(i::text), '') FROM generate_series(1, 500) i)"

@@ -10,7 +10,7 @@ import pytest
 from threefold.engine.undo.results import WRITES, Outcome, RestoreRequest, TableReport, UndoRequest
 from threefold.engine.undo.web.queries import parse_query
 from threefold.kernel.errors import BadInput
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 from threefold.ui.web.server import listen_on_loopback
 from threefold.ui.web.undo.view import message_parts, outcome_groups
 

@@ -14,7 +14,7 @@ from threefold.engine.undo.log.changes import list_changes
 from threefold.engine.undo.log.scanner import LogScanner, full_xid
 from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.errors import Refused
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal.heap_events import TransactionEnd
 
 SEGMENT = 2**20

@@ -21,7 +21,7 @@ from tests.support.waiting import until
 from threefold.engine.undo.past.copy import Login, PastCopy
 from threefold.engine.undo.session import Session
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.time_text import iso
+from threefold.kernel.parsing.time_text import iso
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 

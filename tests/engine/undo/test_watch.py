@@ -20,7 +20,7 @@ from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.waiting import Polls
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.engine.undo.alerts.follower import LogFollower
-from threefold.kernel.webhook import sign
+from threefold.kernel.protocols.webhook import sign
 
 TABLES = "".join(
     f"CREATE TABLE {name} AS SELECT generate_series(1, {rows}) id;"

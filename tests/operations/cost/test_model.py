@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged
-from threefold.kernel.keys import Keyring
 from threefold.operations.cost.measurements import (
     YEAR_S,
     Flow,

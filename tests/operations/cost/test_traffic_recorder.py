@@ -10,7 +10,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay, outlast
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import NONCE_BYTES, Keyring
+from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.operations.cost.traffic import Count, TrafficRecord, encode, key_of
 from threefold.operations.cost.traffic_recorder import TrafficRecorder, read_record
 from threefold.operations.upgrade.registration import registered

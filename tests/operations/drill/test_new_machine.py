@@ -9,7 +9,7 @@ import pytest
 
 from threefold.engine.recover.settings.access_rules import write_access_rules
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.drill.application import ApplicationCheck, without_credentials
 from threefold.operations.drill.limits import general_limits
 from threefold.operations.drill.new_machine import AccessRules, Needs, new_machine_checks

@@ -11,7 +11,7 @@ import pytest_asyncio
 from tests.support.postgres.cluster import QUICK, binaries, folder
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.drill.application import ApplicationCheck, check_command, check_owner
 from threefold.operations.drill.copy import PORT, Copy
 from threefold.operations.drill.file_access import FileAccess

@@ -16,8 +16,8 @@ from threefold.engine.recover.plan.log import open_quorum_log
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.progress import NoProgress
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.integrity.evidence import of_scrub, of_verification
 from threefold.operations.integrity.findings import describe_gone, integrity_findings
 from threefold.operations.integrity.review import record_failed_run, review

@@ -7,7 +7,7 @@ import pytest
 from tests.support.monitoring.simulation import Node, World, world
 from threefold.engine.health.checks import Check
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring import check_runner, heartbeat
 
 __all__ = ["world"]  # a fixture

@@ -14,7 +14,7 @@ from tests.support.monitoring.scraping import get
 from tests.support.ports import free_port
 from tests.support.waiting import until
 from threefold.kernel.errors import BadInput
-from threefold.kernel.metrics import Histogram, Metric
+from threefold.kernel.output.metrics import Histogram, Metric
 from threefold.operations.monitoring import endpoint as endpoint_module
 from threefold.operations.monitoring.address import parse_address
 from threefold.operations.monitoring.endpoint import TARGETS_VARIABLE, serve_metrics

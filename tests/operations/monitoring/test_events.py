@@ -17,9 +17,9 @@ from threefold.engine.health.checks import Check
 from threefold.engine.health.commit_wait import GOES_ON, Effect, PrimaryState, commit_finding, problems
 from threefold.engine.health.judgement import Setup
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.hints import Shell
-from threefold.kernel.planned import SetUpMark
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.hints import Shell
+from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.report import discard_event
 from threefold.operations.monitoring import faults, guard_faults
 from threefold.operations.monitoring.event_rules import EventRules

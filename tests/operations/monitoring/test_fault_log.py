@@ -1,6 +1,6 @@
 """The order and the times of the messages about one fault."""
 
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring.fault_log import FaultLog
 from threefold.operations.monitoring.messages import fault_message
 

@@ -8,7 +8,7 @@ from tests.support.storage.memory import MemoryStore
 from threefold.engine.health.loss import Loss, LossCount, reason_of_part
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import discard_event
 from threefold.operations.monitoring.loss_watch import TRANSACTIONS, UNDECIDED, LossWatch

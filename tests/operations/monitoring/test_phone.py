@@ -13,7 +13,7 @@ import pytest
 from tests.support.monitoring.phones import NTFY_TOKEN, PASSWORD, ntfy, published, push_server
 from tests.support.monitoring.receivers import tls_context
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.phone_address import names_phone, phone_address
+from threefold.kernel.protocols.phone_address import names_phone, phone_address
 from threefold.operations.monitoring.messages import Message
 from threefold.operations.monitoring.phone import Phone, notification_of
 

@@ -14,8 +14,8 @@ from tests.support.sites.incident_readings import IDS, Timelines, agent, at, by_
 from tests.support.storage.documents import FailingStore, three_stores
 from tests.support.storage.stored_data import CLOCK, KEYRING
 from threefold.engine.failover.switching.steps import Switch, Switches
+from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.wrapped_keys import Passphrase
 from threefold.operations.calls.log import CallLog
 from threefold.operations.calls.switch import CallSwitch
 from threefold.operations.calls.switch_record import CallRecord

@@ -18,8 +18,8 @@ from tests.support.monitoring.receivers import tls_context, webhook
 from tests.support.ports import free_port
 from tests.support.sites.offsite_plan import MEMBER, Pages, calls_section, plan_site, serve, writing
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Site, site, until
-from threefold.kernel import wrapped_keys
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
 from threefold.operations.offsite_plan.stored_plan import read_plan
 from threefold_crm.readiness.incidents import incidents
 

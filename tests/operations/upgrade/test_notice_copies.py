@@ -11,7 +11,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, create_stored_data
 from threefold.engine.protect.fill import LAST, FillResult, fill
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.upgrade_notice import KEY, UpgradeNotice, copy_notice, read_notice, write_notice
 from threefold.storage.stores.store import Unknown

@@ -17,11 +17,11 @@ from tests.support.sites.upgrading import BEFORE_REGISTRATION, RELEASED, Build, 
 from threefold.assembly.bootstrap.components import site_of
 from threefold.assembly.bootstrap.failover import standby_manager_of
 from threefold.engine.standby.machine_fit import OPEN_ANYWAY
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.report import discard_event
-from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.control import system_identifier_of
 from threefold.postgres.server.process import Server

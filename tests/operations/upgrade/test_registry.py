@@ -19,10 +19,10 @@ from tests.support.waiting import HANG_S, delay
 from threefold.engine.failover.upgrade_hold import UpgradeHold
 from threefold.engine.protect.other_system import part_for_successor
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat
 from threefold.operations.cost import traffic
 from threefold.operations.upgrade import liveness, registration, registry
 from threefold.operations.upgrade.registration import register

@@ -25,7 +25,7 @@ from tests.support.storage.stored_data import (
 from threefold.engine.eject.documents import export_documents
 from threefold.engine.protect.fill import fill
 from threefold.engine.protect.store_replacement import JoiningStore
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, write_record
 from threefold.storage.quorum.documents import StoredDocuments, open_document
 from threefold.storage.quorum.objects import Codec

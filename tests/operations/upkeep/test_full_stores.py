@@ -16,7 +16,7 @@ from tests.support.storage.pruning import DAY, SHORT_RETENTION, check_restorable
 from tests.support.storage.stored_data import KEYRING, NAMES, T0, StoredData
 from tests.support.waiting import until
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.full_stores import Rooms, measure_rooms
 from threefold.operations.upkeep.prune import Prune
 from threefold.storage.kinds import unknown_keys

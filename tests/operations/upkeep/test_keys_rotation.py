@@ -19,9 +19,9 @@ import pytest
 from tests.support.postgres.cluster import folder
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Failed, Process, Site, commit_clients, site
 from tests.support.waiting import next_poll
-from threefold.kernel import keyfile
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, unwrap, wrap
+from threefold.kernel.crypto import keyfile
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, unwrap, wrap
 
 
 @asynccontextmanager
@@ -234,7 +234,7 @@ def core_dumps_enabled() -> Iterator[None]:
 def test_process_with_a_key_is_not_dumpable() -> None:
     code = """
 import ctypes, resource
-from threefold.kernel.hardening import keep_out_of_dumps
+from threefold.kernel.crypto.hardening import keep_out_of_dumps
 look = lambda: (ctypes.CDLL(None).prctl(3, 0, 0, 0, 0), resource.getrlimit(resource.RLIMIT_CORE)[0])  # PR_GET_DUMPABLE
 before = look()
 keep_out_of_dumps()

@@ -14,9 +14,9 @@ import pytest
 from tests.support.postgres.cluster import folder
 from tests.support.sites.protect_process import HANG_S, MASTER, PASSPHRASE, Failed, Process, Site, commit_clients, site
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
-from threefold.kernel import keyfile
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto import keyfile
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 
 pytestmark = pytest.mark.long
 

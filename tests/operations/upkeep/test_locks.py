@@ -19,7 +19,7 @@ from tests.support.storage.stored_data import (
     flip_bit,
 )
 from threefold.engine.protect.fill import fill
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.operations.upkeep.survey import Surveyor

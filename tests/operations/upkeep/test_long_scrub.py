@@ -9,7 +9,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pausing_store import PausingStore
 from tests.support.storage.pruning import DAY, ManualClock, history, prune
 from tests.support.storage.stored_data import KEYRING, T0
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Gone, ListedObject, Page, Unknown

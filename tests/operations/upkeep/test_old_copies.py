@@ -20,7 +20,7 @@ from threefold.engine.recover.plan.targets import Immediate, Latest, Pinned, Pos
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.integrity.database import assess_database
 from threefold.storage.kinds import unknown_keys
 from threefold.storage.quorum.object_keys import segment_key

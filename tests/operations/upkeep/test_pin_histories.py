@@ -20,7 +20,7 @@ from tests.support.storage.pruning import DAY, ManualClock, history
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, T0, EpochWriter, StoredData
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.storage.stores.store import ObjectStore
 

@@ -24,7 +24,7 @@ from tests.support.storage.stored_data import (
 from threefold.engine.protect.fill import fill
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum.objects import Codec

@@ -25,7 +25,7 @@ from tests.support.storage.stored_data import (
 )
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault

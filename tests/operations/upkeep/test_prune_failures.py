@@ -18,7 +18,7 @@ from threefold.engine.protect.log_init import admit
 from threefold.engine.protect.store_replacement import change_membership
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum import object_keys

@@ -23,7 +23,7 @@ from tests.support.storage.stored_data import (
 )
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.operations.upkeep.survey import Surveyor
 from threefold.storage.quorum import object_keys

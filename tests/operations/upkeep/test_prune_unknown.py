@@ -21,9 +21,9 @@ from tests.support.storage.changing_database import (
     sparse_database,
 )
 from tests.support.storage.stored_data import KEYRING, NAMES, flip_bit, keys_of
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.storage.vault import pack as packs

@@ -15,7 +15,7 @@ from tests.support.storage.pruning import DAY, SHORT_RETENTION
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, T0, check_unaffected
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.locking import LockingStore

@@ -13,10 +13,10 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, T0, check_unaffected, flip_bit, keys_of
 from threefold.engine.recover.plan.log import open_quorum_log
 from threefold.engine.recover.verification.verify import verify_stored
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.sparse import Thresholds, plan_repack
 from threefold.storage.stores.store import CreateResult, Unknown

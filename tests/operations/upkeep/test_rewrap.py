@@ -13,11 +13,11 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, LOG, NAMES, WRAPPED, create_stored_data, initialize_stores
 from threefold.engine.protect.fill import fill
 from threefold.engine.protect.log_init import _key_can_be_recovered
-from threefold.kernel import wrapped_keys
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import digest
+from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import digest
-from threefold.kernel.progress import NoProgress
-from threefold.kernel.wrapped_keys import Passphrase
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep import rewrap
 from threefold.operations.upkeep.rewrap import Rewrap
 from threefold.operations.upkeep.scrub import Scrub

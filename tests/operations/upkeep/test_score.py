@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.kernel.rate_limit import RateLimit
+from threefold.kernel.network.rate_limit import RateLimit
 from threefold.operations.upkeep.score import Tally, scores
 
 

@@ -13,7 +13,7 @@ from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, create_stored_data, keys_of
 from tests.support.waiting import HANG_S
 from threefold.kernel.errors import Damaged
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.repair import Repairer
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum import object_keys

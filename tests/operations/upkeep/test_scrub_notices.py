@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.storage.scrubbing import DAMAGES, damage, scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, create_stored_data
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.operations.upkeep.inventory import take_inventory
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import encode_announcement

@@ -39,13 +39,13 @@ from tests.support.storage.versioned_bucket import (
 )
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import seal_object
+from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase, WrongOpener, wrap
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.http_client import Response
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
-from threefold.kernel.sealed_document import seal_object
-from threefold.kernel.wrapped_keys import Opener, Passphrase, WrongOpener, wrap
+from threefold.kernel.network.http_client import Response
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.hidden.key_repair import StoreOutcome
 from threefold.operations.upkeep.hidden.run import Unhide
 from threefold.operations.upkeep.hidden.signs import hiding_stores

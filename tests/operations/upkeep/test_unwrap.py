@@ -25,11 +25,11 @@ from tests.support.storage.wrapped_copies import (
 from tests.support.waiting import HANG_S, delay, next_poll
 from threefold.assembly.bootstrap.keys import unwrap_from_stores
 from threefold.engine.protect.background import background_tasks
-from threefold.kernel import wrapped_keys
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import WrongOpener
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import WrongOpener
 from threefold.operations.upkeep.renew import Renewal, keep_locked
 from threefold.operations.upkeep.wrapped import copies
 from threefold.storage.quorum.object_keys import wrapped_key

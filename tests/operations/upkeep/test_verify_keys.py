@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.storage.stored_data import CLOCK, KEYRING, create_stored_data
 from tests.support.storage.wrapped_copies import KEY, RIGHT, ROTATED_KEYRING, first_version, forged, stores_with
-from threefold.kernel import secret_file
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
-from threefold.kernel.keys import Keyring
 from threefold.operations.upkeep.verify_keys import KeyTestResult, prove
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

@@ -7,7 +7,7 @@ import pytest
 from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, history, prune
 from tests.support.storage.stored_data import KEYRING, T0
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.retention import RetentionPolicy, kept

@@ -1,4 +1,4 @@
-"""Checks that Threefold starts its Python code only through kernel/child_process.py, where the tests fork it."""
+"""Checks that Threefold starts its Python code only through child_process.py, where the tests fork it."""
 
 import re
 
@@ -35,7 +35,7 @@ OTHER_PROGRAMS = {
 def other_files_with(pattern: str) -> set[str]:
     source = ROOT / "src"
     found = {str(file.relative_to(source)) for file in source.rglob("*.py") if re.search(pattern, file.read_text())}
-    return found - {"threefold/kernel/child_process.py"}
+    return found - {"threefold/kernel/process/child_process.py"}
 
 
 def test_only_python_command_and_the_systemd_units_name_the_interpreter() -> None:

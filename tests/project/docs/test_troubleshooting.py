@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from tests.support import ROOT
 from tests.support.docs.pages import code_in, table_rows
 from tests.support.postgres.cluster import binaries
-from threefold.kernel.finding import Phrase
+from threefold.kernel.output.finding import Phrase
 
 PAGE = "docs/howto/troubleshoot.md"
 

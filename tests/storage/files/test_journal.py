@@ -7,8 +7,8 @@ import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.memory import MemoryStore
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.keys import Keyring
 from threefold.storage.files import object_keys, set_stores
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Horizon, Moment

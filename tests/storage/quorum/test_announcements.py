@@ -14,8 +14,8 @@ from tests.system.simulation.world import World, run_immediately
 from threefold.engine.failover.switching.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
 from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import encode_announcement, newest_announcement, put_announcement
 from threefold.storage.quorum.intake import StoreIntake

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.constants import WINDOW

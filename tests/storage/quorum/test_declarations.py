@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import declarations, degraded
 from threefold.storage.stores.store import Unknown

@@ -11,8 +11,8 @@ from tests.support.storage.documents import KEY, stored_form, three_stores
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import DAMAGES, damage
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.announcements import encode_announcement
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.membership import Membership, StoreReplacedError

@@ -11,8 +11,8 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, delay, delay_thread, forever, next_poll
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.driver import Driver

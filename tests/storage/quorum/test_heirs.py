@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.heirs import Heir, Heirs, barring_heir, with_heir
 from threefold.storage.quorum.history import EarlierPart, Span, decode_start, earlier_parts, encode_start, heirs_of

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import WINDOW

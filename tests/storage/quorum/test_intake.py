@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.stores.store import Unknown
 from threefold_crm.edge.deferrable import Envelope, acceptance_time, choose_copy, deferrable, name_of, title_of

@@ -9,8 +9,8 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import EpochWriter, initialize_stores
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.history import encode_start

@@ -11,8 +11,8 @@ from threefold.engine.failover.switching.step_consensus import DecisionStores, r
 from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.engine.health.beacon import LEADER, read_leaders
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, UnknownMasterKey
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender

@@ -8,7 +8,7 @@ import random
 import pytest
 import zstandard
 
-from threefold.kernel.keys import Hmac, Keyring
+from threefold.kernel.crypto.keys import Hmac, Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind, raw_frame
 

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.history import encode_start

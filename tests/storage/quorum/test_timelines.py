@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.timelines import open_history, seal_history
 
 _KEYRING = Keyring(bytes(range(32)))

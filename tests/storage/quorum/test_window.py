@@ -13,8 +13,8 @@ import pytest
 from tests.support.sites.upgrading import RELEASED, earlier_build
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
@@ -33,7 +33,7 @@ START = Header(ObjectKind.START, 1, 0, SCOPE.writer, 1)
 _RELEASED_TAKE_OVER = """
 import asyncio, pickle, sys
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.quorum.driver import Driver
 from threefold.quorum.objects import Codec
 from threefold.quorum.takeover import Refused, Scope, take_over

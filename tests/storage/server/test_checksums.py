@@ -18,7 +18,7 @@ from botocore.exceptions import ClientError
 from tests.support.storage.clients import open_boto
 from tests.support.storage.server_process import BUCKET, KEY, SECRET, Launch, StorageProcess
 from tests.support.waiting import HANG_S
-from threefold.kernel.sigv4 import signing_key
+from threefold.kernel.protocols.sigv4 import signing_key
 from threefold.storage.server import checksums
 
 SIGNED_TRAILER = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"

@@ -20,8 +20,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from tests.support.storage.engines import OPTIONS, contents, crash, get, open_engine, put
 from tests.support.waiting import HANG_S, run_ready_tasks
-from threefold.kernel.bulk_file import BulkFile
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.disk.bulk_file import BulkFile
 from threefold.kernel.errors import Refused
 from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.compaction import compact_oldest

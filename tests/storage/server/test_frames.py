@@ -14,8 +14,8 @@ import pytest
 from tests.support.storage.clients import open_obstore
 from tests.support.storage.server_process import BUCKET, KEY, SECRET
 from tests.support.waiting import delay_thread
-from threefold.kernel import frames
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.protocols import frames
 from threefold.storage.stores.clients import connection_pool
 from threefold.storage.stores.s3_direct import DirectS3
 

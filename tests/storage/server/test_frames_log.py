@@ -14,7 +14,7 @@ from tests.support.fault_proxy import Act, Fault, FaultProxy
 from tests.support.storage.server_process import BUCKET, KEY, SECRET
 from tests.support.waiting import HANG_S, next_poll, run_ready_tasks, until
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.driver import Driver

@@ -18,9 +18,9 @@ from threefold.assembly.bootstrap.files_secrets import KnownStoreKeys
 from threefold.assembly.bootstrap.no_credentials import missing_identity
 from threefold.assembly.settings.files import FileSet
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.disk.variables_file import LOADED_FILE
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import discard_event
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.variables_file import LOADED_FILE
 from threefold.storage.stores import new_keys
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.kernel.sigv4 import signing_key
+from threefold.kernel.protocols.sigv4 import signing_key
 from threefold.storage.server import s3
 from threefold.storage.server.aws_chunked import ChunkSigner
 from threefold.storage.server.catalog import Bucket

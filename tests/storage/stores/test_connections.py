@@ -2,7 +2,7 @@
 
 import pytest
 
-from threefold.kernel.tcp import TcpInfo
+from threefold.kernel.network.tcp import TcpInfo
 from threefold.storage.stores.connections import Connection, kernel_time
 
 _QUIET = TcpInfo(**dict.fromkeys(TcpInfo._fields, 0))

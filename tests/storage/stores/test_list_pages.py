@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.list_procedure import list_on_stores
 from threefold.storage.quorum.objects import Codec

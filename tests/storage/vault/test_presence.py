@@ -13,7 +13,7 @@ from threefold.engine.recover.verification.findings import (
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer

@@ -15,7 +15,7 @@ from threefold.engine.recover.verification.findings import (
 )
 from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Gone, Unknown

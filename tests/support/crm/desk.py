@@ -10,7 +10,7 @@ from functools import partial
 
 from tests.support.crm.database import Crm, crm
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.desk_protocol import FeedResult, Sender
+from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
 from threefold.operations.desk.queries import Queries
 from threefold.operations.desk.reading import read_feed
 from threefold_crm.desk.site_link import LinkDeps, SiteLink

@@ -15,8 +15,8 @@ from tests.support.storage.memory import MemoryStore
 from threefold.engine.health.beacon import LeaderStatus, StoreLine, write_leader
 from threefold.engine.health.commit_wait import CommitReport
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import discard_event
 from threefold.operations.monitoring.check_runner import CheckRunner

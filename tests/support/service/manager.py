@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 
-from threefold.kernel.variables_file import read_variables
+from threefold.kernel.disk.variables_file import read_variables
 from threefold.service.systemctl import systemctl, systemd_runs
 from threefold.service.units import values_of
 

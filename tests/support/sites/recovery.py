@@ -24,9 +24,9 @@ from threefold.engine.snapshot.parent import Incremental
 from threefold.engine.snapshot.run import SnapshotInfo, take_snapshot
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import segment_name

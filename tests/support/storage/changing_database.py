@@ -26,10 +26,10 @@ from tests.support.storage.stored_data import (
     check_unaffected,
     create_stored_data,
 )
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.sparse import Thresholds

@@ -11,7 +11,7 @@ from tests.support.storage.pruning import DAY, SHORT_RETENTION
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, StoredData, initialize_stores
 from tests.support.waiting import delay
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.sparse import Thresholds

@@ -18,7 +18,7 @@ from tests.support.storage.stored_data import (
     initialize_stores,
 )
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.operations.upkeep.renew import Renewal, RenewalResult

@@ -6,7 +6,7 @@ import heapq
 from collections import Counter
 from math import inf
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode, Encoded

@@ -19,7 +19,7 @@ from tests.support.storage.stored_data import (
     create_stored_data,
 )
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal

@@ -31,7 +31,7 @@ from tests.support.ports import free_port
 from tests.support.storage import products
 from tests.support.storage.products import Missing
 from tests.support.waiting import HANG_S, Polls, TimedOut
-from threefold.kernel.http_client import Request, send_blocking
+from threefold.kernel.network.http_client import Request, send_blocking
 from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 from threefold.storage.server.serve import create_bucket
 from threefold.storage.stores.opening import StoreConfig, open_store

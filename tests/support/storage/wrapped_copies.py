@@ -6,9 +6,9 @@ import json
 
 from tests.support.sites.recovery import FaultyStore
 from tests.support.storage.stored_data import NAMES
-from threefold.kernel import wrapped_keys
-from threefold.kernel.keys import Keyring, Sealer, digest
-from threefold.kernel.wrapped_keys import Passphrase
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring, Sealer, digest
+from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.storage.quorum.object_keys import wrapped_key
 
 A = Keyring(bytes(range(32)))

@@ -34,7 +34,7 @@ from threefold.engine.undo.write.preparation import Scope
 from threefold.engine.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
 from threefold.engine.undo.write.triggers import TriggerEffects, TriggerTrial
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
 from threefold.postgres.wal.layout import segment_name

@@ -13,7 +13,7 @@ from tests.support.sites.protect_process import Site, site
 from threefold.assembly.bootstrap.undo import open_records
 from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
 from threefold.engine.undo.service import RecordsService
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 
 SETTINGS = '[records]\nwork_dir = "work"\nlock_timeout = "1500ms"\n'
 AUTHOR = Author("Tess")

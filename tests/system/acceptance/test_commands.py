@@ -29,7 +29,7 @@ from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls, midday_zone
 from threefold.assembly.bootstrap.keys import keyring_from
 from threefold.cli.main import make_app, run
-from threefold.kernel.wrapped_keys import Passphrase, unwrap
+from threefold.kernel.crypto.wrapped_keys import Passphrase, unwrap
 from threefold.setup.create import create_home, ports_with
 from threefold.setup.home import Home
 

@@ -37,7 +37,7 @@ from threefold.assembly.settings.sections import load
 from threefold.cli.init import from_stores
 from threefold.cli.init.terminal import TerminalDialogue
 from threefold.cli.shared.output import Output
-from threefold.kernel.wrapped_keys import Passphrase
+from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.postgres.server.process import Server
 from threefold.service.systemctl import systemd_runs
 from threefold.setup.from_stores.given import given_stores

@@ -6,7 +6,7 @@ import pytest
 from bench.memory import run_life
 from bench.small_machine import NoCgroupError
 
-from threefold.kernel.snapshot_memory import MIN_LIMIT_BYTES, USUAL_BYTES
+from threefold.kernel.machine.snapshot_memory import MIN_LIMIT_BYTES, USUAL_BYTES
 
 
 @pytest.mark.extra

@@ -21,8 +21,8 @@ from tests.support.service.command import threefold, write_secret
 from tests.support.sites import drill_site
 from tests.support.sites.protect_process import HANG_S, MASTER, PASSPHRASE, commit_clients, site, until
 from tests.support.sites.two_sites import AWAY, DIES, HOME, TwoSites, steps_of, two_sites
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.browser.world import browser_user
 from tests.support.sites.drill_reports import MASTER, drill_result
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.operations.drill.reports.signing import Signer
 from threefold.operations.drill.reports.writing import write_files
 from threefold.operations.drill.result import Deviation

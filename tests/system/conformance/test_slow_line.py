@@ -18,8 +18,8 @@ import pytest
 from tests.support.line import Line
 from tests.support.storage.store_servers import Server
 from tests.support.waiting import HANG_S, Polls, until
-from threefold.kernel import frames
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.protocols import frames
 from threefold.storage.stores import remote, transfer
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.store import CreateResult, ObjectStore, StreamListener, Unknown, create_stream

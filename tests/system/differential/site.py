@@ -24,8 +24,8 @@ from tests.support.processes import Process, TimedOut, until
 from tests.system.differential.generator import LIMITS, STORES
 from tests.system.differential.history import History, Layout
 from tests.system.differential.postgres import Postgres, Wrong, send, stop_servers
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Passphrase, wrap
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.postgres.binaries import account
 from threefold.storage.vault.server_record import grant_rules
 

@@ -6,7 +6,8 @@ program.
 
 A process enters a namespace when it is created: from the thread that starts it (`inside`), or by itself (`join`).
 It also gets a UTS namespace with the name of the host. With the same name, two hosts would be one machine for
-``kernel/machine_id.py``, and a waiting DRaaS server would search for the leader's process id among its own processes.
+``kernel/machine/machine_id.py``, and a waiting DRaaS server would search for the leader's process id among its own
+processes.
 """
 
 from __future__ import annotations

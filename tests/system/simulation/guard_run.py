@@ -37,9 +37,9 @@ from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.records import GuardRecords
 from threefold.engine.guard.watch import Guard, Order
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.features import allow_all
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.period_keys import PERIODS
 

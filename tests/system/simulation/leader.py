@@ -14,8 +14,8 @@ from tests.system.simulation.wal import ORIGIN, Primary, Timeline
 from tests.system.simulation.world import Execution, Process
 from threefold.engine.failover.switching.step_consensus import read_switches
 from threefold.engine.failover.switching.steps import Switches
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import (
     deferred_entries,

@@ -21,8 +21,8 @@ from tests.system.simulation.switching import Agent, promoted
 from tests.system.simulation.wal import ORIGIN, Primary, Timeline
 from tests.system.simulation.world import STORES, Faults, World
 from threefold.engine.failover.switching.step_consensus import DecisionStores
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum import walked_entries
 from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.line_budget import LineLimits

@@ -12,8 +12,8 @@ from urllib.parse import quote
 
 from tests.support.waiting import HANG_S
 from tests.system.torture.server import KEY, SECRET
-from threefold.kernel import frames
-from threefold.kernel.sigv4 import ALGORITHM, signing_key, string_to_sign
+from threefold.kernel.protocols import frames
+from threefold.kernel.protocols.sigv4 import ALGORITHM, signing_key, string_to_sign
 
 REGION = "khi"
 

@@ -15,7 +15,7 @@ from threefold.engine.health import recognition
 from threefold.engine.health.checks import Check, InStatus, reported
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring.job_checks import JobChecks
 from threefold.operations.monitoring.stored_facts import NEVER, Snapshots
 from threefold.operations.status.recent import RecentAnswers

@@ -12,7 +12,7 @@ import pytest
 from tests.support.ports import free_port
 from threefold.assembly.settings.desk import Desk
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.desk_protocol import DeskState
+from threefold.kernel.protocols.desk_protocol import DeskState
 from threefold.operations.desk.client import DeskClient
 from threefold.workflows.checks.desk import check_desk
 

@@ -14,8 +14,8 @@ from tests.support.failover.samples import leader_status
 from tests.support.storage.memory import MemoryStore
 from threefold.engine.health.beacon import IDLE_PERIOD_S, PERIOD_S, LeaderStatus, write_leader
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.stores.store import Unknown
 from threefold.workflows.disaster.leader_silence import proven_beacon
 

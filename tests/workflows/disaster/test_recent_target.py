@@ -22,9 +22,9 @@ from threefold.engine.health.commit_wait import (
 from threefold.engine.recover.plan.targets import Time
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.workflows.disaster.recovery import protected_server
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -17,8 +17,8 @@ from tests.support.storage.memory import MemoryStore
 from threefold.assembly.settings.sections import load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput
-from threefold.kernel.keys import Keyring
 from threefold.workflows.disaster.find_systems import _scan
 from threefold.workflows.disaster.stored_settings import StoredSettings, put_settings, read_newest
 from threefold.workflows.serving.settings_keeper import SettingsKeeper

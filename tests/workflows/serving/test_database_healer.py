@@ -9,7 +9,7 @@ import pytest
 from tests.support.storage.stored_data import CLOCK, KEYRING, create_stored_data
 from threefold.engine.health import integrity_signal
 from threefold.engine.health.integrity import DATABASE, Damage, record_integrity
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.workflows.serving.database_healer import DatabaseHealer
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.sites.guarded import guarded
-from threefold.kernel.stop_mark import POWER_OFF, STOP_MARK
+from threefold.kernel.process.stop_mark import POWER_OFF, STOP_MARK
 from threefold.supervisor import hand_over
 from threefold.workflows.serving.last_alert import LastAlert
 

@@ -18,7 +18,7 @@ from threefold.assembly.settings.snapshot import Snapshot
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.recovery_time.estimate import DEFAULT_RATES, Rate, Rates
 from threefold.storage.vault.manifest import Summary
 from threefold.workflows.serving import log_bound, log_bound_access

@@ -11,7 +11,7 @@ from threefold.engine.health.checks import Check
 from threefold.engine.health.protection import Commits, assess
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.status.recent import RecentAnswers
 from threefold.operations.status.seen import leader_seen
 from threefold.workflows.status.checks import read_findings, with_own_clock

@@ -18,8 +18,8 @@ from threefold.cli.shared.output import Output
 from threefold.cli.status.summary import protection_lines
 from threefold.engine.health.judgement import degraded
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
-from threefold.kernel.keys import Keyring
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.upgrade.registration import register
 from threefold.workflows import boot_units

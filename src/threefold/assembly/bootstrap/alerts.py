@@ -14,8 +14,8 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.values import is_address
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.oauth import Tokens
-from threefold.kernel.phone_address import phone_address
+from threefold.kernel.protocols.oauth import Tokens
+from threefold.kernel.protocols.phone_address import phone_address
 from threefold.operations.monitoring.channels import Channel, deliver
 from threefold.operations.monitoring.mail import MailServer
 from threefold.operations.monitoring.messages import Message, trial_message

@@ -16,9 +16,9 @@ from threefold.assembly.settings.alerts import REFERENCE_PREFIXES
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.values import is_address
 from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.tls import client_context
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.network.tls import client_context
 from threefold.operations.calls.connector import Connector
 from threefold.operations.calls.kamailio import Kamailio
 from threefold.operations.calls.log import KIND, CallLog

@@ -32,14 +32,14 @@ from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
 from threefold.engine.failover.switching.steps import StepKind
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, slot_name
 from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
+from threefold.kernel.disk.variables_file import refresh_variables
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.features import FeatureGate
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.variables_file import refresh_variables
-from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.upgrade.registration import registered
 from threefold.operations.upgrade.registry import Registry

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from threefold.assembly.bootstrap.alerts import connection_tests
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.kernel.desk_protocol import Heartbeat
 from threefold.kernel.errors import BadInput
-from threefold.kernel.tls import client_context
+from threefold.kernel.network.tls import client_context
+from threefold.kernel.protocols.desk_protocol import Heartbeat
 from threefold.operations.desk.client import DeskClient
 
 

@@ -35,11 +35,11 @@ from threefold.engine.snapshot.settled import until_settled
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.server import StandbyPlace
 from threefold.engine.standby.warm_standby import Standby
-from threefold.kernel import file_lock
+from threefold.kernel.disk import file_lock
+from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.file_lock import try_lock
-from threefold.kernel.machine_id import this_machine
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.machine.machine_id import this_machine
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.report import Report
 from threefold.postgres.hosts import LastPrimary
 from threefold.postgres.replication.connection import ReplicationLink

@@ -18,10 +18,10 @@ from threefold.assembly.bootstrap.files_secrets import KnownStoreKeys, all_exclu
 from threefold.assembly.bootstrap.prices import terms_of
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files.agent import Agent, Where
-from threefold.engine.files.folder import Folder
-from threefold.engine.files.hold import check_hold, hold_file
-from threefold.engine.files.observer import ProtectedSet
+from threefold.engine.files.restoring.hold import check_hold, hold_file
+from threefold.engine.files.sources.folder import Folder
+from threefold.engine.files.storing.agent import Agent, Where
+from threefold.engine.files.watching.observer import ProtectedSet
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.report import log_event
@@ -73,7 +73,7 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
 async def _unless_held(where: Where, parts: Components, sets: Sequence[ProtectedSet]) -> str | None:
     """Return the primary's dsn from ``where``, once the files agent may work for that primary.
 
-    Raises Refused while a set's path lacks the recovered files of this primary (engine/files/hold.py).
+    Raises Refused while a set's path lacks the recovered files of this primary (engine/files/restoring/hold.py).
     """
     dsn, settings = await where(), parts.settings
     paths = {hold_file(settings.folder, settings.system.name, each.name): Path(each.location) for each in sets}

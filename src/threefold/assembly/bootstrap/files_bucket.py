@@ -10,9 +10,9 @@ from threefold.assembly.bootstrap.components import store_configs
 from threefold.assembly.bootstrap.no_credentials import key_variables
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files.bucket import Bucket
+from threefold.engine.files.sources.bucket import Bucket
+from threefold.kernel.disk.variables_file import refresh_variables
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.variables_file import refresh_variables
 from threefold.storage.stores.address import StoreConfig, shares_objects
 
 _RETRIES: Final = 3

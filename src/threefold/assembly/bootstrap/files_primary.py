@@ -11,7 +11,7 @@ from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Site
 from threefold.engine.failover.switching.files_site_rule import why_idle
-from threefold.engine.files.agent import Where
+from threefold.engine.files.storing.agent import Where
 from threefold.kernel.report import log_event
 
 _IDLE_PAUSE_S: Final = 5.0  # each read of the journal costs requests

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files.row_findings import RowSource
+from threefold.engine.files.rows.findings import RowSource
 from threefold.engine.health.database_pattern import includes, is_pattern
 from threefold.engine.health.left_out import DATABASE, LEFT_OUT, Coverage
 from threefold.kernel.errors import ThreefoldError
@@ -44,7 +44,7 @@ def other_databases(own: FileSet, settings: Settings) -> tuple[str, ...]:
 
 async def references_by_database(settings: Settings, dsn: str) -> dict[str, list[str]]:
     """List the queries of each database that a set names. The primary at ``dsn`` says which ones a pattern names."""
-    from threefold.engine.files.row_databases import databases_of  # noqa: PLC0415 - `status` does not need it
+    from threefold.engine.files.rows.databases import databases_of  # noqa: PLC0415 - `status` does not need it
 
     found: dict[str, list[str]] = {}
     for rows in filter(None, (row_source(each, settings) for each in settings.files)):

@@ -15,7 +15,7 @@ from typing import Final
 from threefold.assembly.bootstrap.no_credentials import lacks_credentials
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files.source import excluding
+from threefold.engine.files.sources.source import excluding
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.storage.stores.environment import GOOGLE_KEY_FILES

@@ -6,7 +6,7 @@ import hmac
 from typing import Final
 
 from threefold.assembly.settings.sections import Settings
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 
 FOLDER: Final = "folder"
 # The sections of each role, besides [system] and the stores. A role that is absent follows the file by itself.

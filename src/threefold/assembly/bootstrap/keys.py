@@ -12,14 +12,16 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.settings.sections import Settings
-from threefold.kernel import keyfile, secret_file, shares, text_file
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto import keyfile, shares
+from threefold.kernel.crypto.hardening import keep_out_of_dumps
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.shares import RestoredSecret
+from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
-from threefold.kernel.hardening import keep_out_of_dumps
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.shares import RestoredSecret
-from threefold.kernel.wrapped_keys import Opener, Passphrase
+from threefold.kernel.parsing import text_file
 from threefold.operations.upkeep.unwrap import unwrap_from_stores
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.store import ObjectStore, Page

@@ -7,8 +7,8 @@ from pathlib import Path
 from threefold.assembly.settings.mail_oauth import OAuth
 from threefold.assembly.settings.sections import CrmSettings, Settings
 from threefold.kernel.errors import BadInput
-from threefold.kernel.oauth import Credentials
-from threefold.kernel.tls import client_context
+from threefold.kernel.network.tls import client_context
+from threefold.kernel.protocols.oauth import Credentials
 
 
 def credentials_of(settings: Settings | CrmSettings, oauth: OAuth, ca_file: Path | None) -> Credentials:

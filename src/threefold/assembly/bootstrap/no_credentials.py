@@ -19,7 +19,7 @@ from urllib.parse import quote
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.notes import StoreAway
+from threefold.kernel.output.notes import StoreAway
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY, identity_of

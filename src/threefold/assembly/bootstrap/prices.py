@@ -9,7 +9,7 @@ from typing import Final
 from threefold.assembly.settings.places import places_of
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.errors import BadInput
-from threefold.kernel.text_file import read_text
+from threefold.kernel.parsing.text_file import read_text
 from threefold.operations.cost.prices import Prices, Provider, parse_prices
 from threefold.storage.terms import StoreTerms
 

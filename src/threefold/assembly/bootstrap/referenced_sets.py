@@ -11,8 +11,8 @@ from threefold.assembly.bootstrap.file_paths import files_folder, path_at
 from threefold.assembly.bootstrap.files_rows import other_databases
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings, Site
-from threefold.engine.files.in_place import live_root
-from threefold.engine.files.referenced_set import ReferencedSet
+from threefold.engine.files.restoring.in_place import live_root
+from threefold.engine.files.rows.referenced_set import ReferencedSet
 from threefold.engine.standby.files_place import marker_of
 from threefold.kernel.errors import NotFound
 from threefold.storage.files.set_stores import SetStores, stored_sets

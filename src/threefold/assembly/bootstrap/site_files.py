@@ -15,16 +15,16 @@ from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.switching.files_agents import FilesAgents
 from threefold.engine.failover.switching.site_files import SiteFiles, SiteSet
-from threefold.engine.files.source import excluding
+from threefold.engine.files.sources.source import excluding
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.protect.agent_process import AgentProgram
 from threefold.engine.recover.files.files_moment import newest_moment
 from threefold.engine.recover.plan.log import open_log_quickly
 from threefold.engine.standby.files_copy import FilesCopy
 from threefold.engine.standby.files_place import CopyPlace
-from threefold.kernel.child_process import python_command
 from threefold.kernel.errors import BadInput
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.process.child_process import python_command
 from threefold.kernel.report import Report
 from threefold.storage.files.choice import Moment
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.settings.sections import Settings
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.operations.upkeep.renew import Renewal
 from threefold.operations.upkeep.sparse import MIB, Thresholds
 from threefold.storage.stores.address import is_loopback

@@ -9,7 +9,7 @@ from typing import Final
 from threefold.assembly.settings.desk import Desk
 from threefold.assembly.settings.web import Console, WebServer
 from threefold.kernel.errors import BadInput
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 from threefold.ui.web import server
 
 STATE_DIR: Final = Path("/var/lib/threefold")

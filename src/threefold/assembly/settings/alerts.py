@@ -11,7 +11,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from threefold.assembly.settings.mail_oauth import OAuth, check_logins
 from threefold.assembly.settings.values import Duration, Reference, Section, clean, is_address, is_reference
-from threefold.kernel.phone_address import phone_address
+from threefold.kernel.protocols.phone_address import phone_address
 
 REFERENCE_PREFIXES = ("env:", "file:")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from pydantic import Field, model_validator
 
 from threefold.assembly.settings.values import Listen, Reference, Section
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 
 
 class CatchUp(Section):

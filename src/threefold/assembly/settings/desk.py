@@ -12,7 +12,7 @@ from pydantic import AfterValidator, Field, model_validator
 from threefold.assembly.settings.alerts import Mailbox
 from threefold.assembly.settings.values import Address, Duration, Reference, Section, clean, is_address
 from threefold.kernel.errors import BadInput
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 
 KEY_FILE: Final = "desk.key"  # in secrets/
 CA_FILE: Final = "desk.pem"  # in secrets/, after a recovery

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, Field, model_validator
 
 from threefold.assembly.settings.values import Address, Label, Reference, Section
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 
 
 def _is_token_url(url: str) -> str:

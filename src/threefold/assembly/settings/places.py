@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from threefold.assembly.settings.store import Store
-from threefold.kernel.loopback import is_private
+from threefold.kernel.network.loopback import is_private
 
 
 def has_private_address(store: Store) -> bool:

@@ -52,10 +52,11 @@ from threefold.assembly.settings.values import (
     warn_of_secret,
 )
 from threefold.assembly.settings.web import Console, Plan, PlanIfValid
-from threefold.kernel import secret_file, text_file
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.toml_text import parse_toml
+from threefold.kernel.parsing import text_file
+from threefold.kernel.parsing.toml_text import parse_toml
 
 
 class System(Section):

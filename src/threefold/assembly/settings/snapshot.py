@@ -10,9 +10,9 @@ from pydantic import BeforeValidator, ByteSize, Field, TypeAdapter
 
 from threefold.assembly.settings.values import Section, clean, duration
 from threefold.kernel.errors import BadInput
-from threefold.kernel.rate_limit import rate_of
-from threefold.kernel.snapshot_memory import MIN_LIMIT_BYTES
-from threefold.kernel.words import size
+from threefold.kernel.machine.snapshot_memory import MIN_LIMIT_BYTES
+from threefold.kernel.network.rate_limit import rate_of
+from threefold.kernel.output.words import size
 
 _MIN_RATE: Final = 32_000  # a lower one usually lacks its unit, and the snapshot would never end
 _MIN_REPLAY: Final = timedelta(seconds=1)

@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, field_validator
 
-from threefold.kernel.durations import duration as duration  # noqa: PLC0414 - users of the settings import it here
+from threefold.kernel.parsing.durations import duration as duration  # noqa: PLC0414 - users of the settings import it here
+from threefold.kernel.parsing.text_file import plain_blanks, stripped
 from threefold.kernel.report import log_event
-from threefold.kernel.text_file import plain_blanks, stripped
 
 _SCHEMES = ("s3", "gs", "az", "sftp")
 _MIN_WAIT: Final = timedelta(seconds=5)

@@ -10,7 +10,7 @@ from pydantic import Field, ValidationError, ValidatorFunctionWrapHandler, WrapV
 
 from threefold.assembly.settings.crm import Crm
 from threefold.assembly.settings.values import Address, Listen, Section
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 
 
 class WebServer(Section):

@@ -13,7 +13,7 @@ from threefold.assembly.bootstrap.alerts import channels_of, send_trial
 from threefold.assembly.settings.sections import load
 from threefold.cli.alerts.options import DashboardOptions, RulesOptions, TestOptions
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold.operations.monitoring.dashboard import dashboard as build_dashboard
 
 _LOOK = "Check that the message is shown: a receiver can accept one and drop it later."

@@ -16,7 +16,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import facts_table, moment
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.operations.calls.status import CallStatus
 from threefold.operations.calls.switch import MAX_REASON_LENGTH
 from threefold.operations.calls.switch_record import CallRecord, Centre

@@ -23,14 +23,15 @@ from threefold.engine.catch_up import run
 from threefold.engine.catch_up.replica import open_replica
 from threefold.engine.catch_up.server_source import ServerSource
 from threefold.engine.catch_up.source import LogSource
-from threefold.kernel import secret_file, text_file
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.durations import duration
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.event_loop import EventLoop
-from threefold.kernel.loopback import is_loopback
-from threefold.kernel.tls import client_context
-from threefold.kernel.words import size
+from threefold.kernel.network.event_loop import EventLoop
+from threefold.kernel.network.loopback import is_loopback
+from threefold.kernel.network.tls import client_context
+from threefold.kernel.output.words import size
+from threefold.kernel.parsing import text_file
+from threefold.kernel.parsing.durations import duration
 
 _TOKEN_VARIABLE: Final = "THREEFOLD_CATCH_UP_TOKEN"  # noqa: S105 - a name
 _UNUSED_SECTIONS: Final = ("alerts", "calls", "catch_up", "cost", "drill", "plan", "records", "retention")

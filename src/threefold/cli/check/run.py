@@ -14,9 +14,9 @@ from threefold.cli.shared import common
 from threefold.engine.check.applications import NO_FILES
 from threefold.engine.health.judgement import Setup, with_users_commands
 from threefold.kernel.errors import Refused
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.finding_format import json_fields
-from threefold.kernel.words import plural
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding_format import json_fields
+from threefold.kernel.output.words import plural
 from threefold.workflows.checks.on_request import Checked, run_all
 from threefold.workflows.status.health import setup_of
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import select
 import sys
 
-from threefold.kernel.process_image import become, handle_stop_signals, unblock_stop_signals
+from threefold.kernel.process.process_image import become, handle_stop_signals, unblock_stop_signals
 from threefold.service.notify_socket import NotifySocket
 
 

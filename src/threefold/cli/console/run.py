@@ -23,11 +23,11 @@ from threefold.console.links import Links, Role
 from threefold.console.state import Console
 from threefold.console.systems import Systems
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
+from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import BadInput
-from threefold.kernel.file_lock import is_locked
-from threefold.kernel.loopback import is_loopback
-from threefold.kernel.open_files import raise_open_file_limit
-from threefold.kernel.wrapped_keys import Opener, Passphrase
+from threefold.kernel.machine.open_files import raise_open_file_limit
+from threefold.kernel.network.loopback import is_loopback
 from threefold.service.notify import notify_ready
 from threefold.service.notify_socket import NotifySocket
 from threefold.ui.web import server

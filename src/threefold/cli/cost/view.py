@@ -10,8 +10,8 @@ from rich.table import Table
 from rich.text import Text
 
 from threefold.cli.shared.words import table
-from threefold.kernel.words import duration, size
-from threefold.kernel.words import duration as short
+from threefold.kernel.output.words import duration, size
+from threefold.kernel.output.words import duration as short
 from threefold.operations.cost.measurements import YEAR_S, Flow
 from threefold.operations.cost.model import lost_changes, requests_cost, total
 from threefold.operations.cost.objectives import PricedPlan, cheapest

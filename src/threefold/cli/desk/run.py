@@ -20,9 +20,9 @@ from threefold.cli.shared.common import naming_stopped_stores
 from threefold.cli.shared.existing_database import active_primary, administrator
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.desk_protocol import FeedResult, Sender
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.text_file import read_text, stripped
+from threefold.kernel.parsing.text_file import read_text, stripped
+from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
 from threefold.operations.desk.client import DeskClient
 from threefold.operations.desk.queries import Queries, choose_queries
 from threefold.operations.desk.reading import Feed, check_query, read_feed

@@ -11,8 +11,8 @@ from rich.markup import escape
 
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.init.terminal import wrapped
-from threefold.kernel.desk_protocol import FeedResult
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
+from threefold.kernel.protocols.desk_protocol import FeedResult
 from threefold.operations.desk.queries import Queries
 from threefold.operations.desk.reading import Feed
 

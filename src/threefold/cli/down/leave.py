@@ -23,7 +23,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import note_services
 from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold.service.sudo import as_root
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
 from threefold.setup.administrator import Administrator

@@ -12,7 +12,7 @@ from threefold.assembly.bootstrap.reports import archive_of
 from threefold.cli.drill.options import ListOptions
 from threefold.cli.shared.words import table
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold.operations.drill.reports import wording
 from threefold.operations.drill.reports.archive import Inventory, ReportArchive
 from threefold.operations.drill.reports.schedule import Due, History, day_of

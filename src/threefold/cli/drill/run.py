@@ -26,9 +26,9 @@ from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
 from threefold.engine.recover.folder.running_mark import present
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.malloc import keep_large_blocks
-from threefold.kernel.progress import NoProgress
-from threefold.kernel.words import duration
+from threefold.kernel.machine.malloc import keep_large_blocks
+from threefold.kernel.output.progress import NoProgress
+from threefold.kernel.output.words import duration
 from threefold.operations.drill import machine, result_words
 from threefold.operations.drill.reports.archive import Kept
 from threefold.operations.drill.result import DrillResult

@@ -15,13 +15,13 @@ from threefold.assembly.settings.drill import drill_interval
 from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.drill.options import ScheduleOptions
 from threefold.cli.shared.find_settings import systems_folder
-from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import lasting_python
-from threefold.kernel.text_file import read_text
-from threefold.kernel.time_text import read_moment
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
+from threefold.kernel.parsing.text_file import read_text
+from threefold.kernel.parsing.time_text import read_moment
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units

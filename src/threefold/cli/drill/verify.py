@@ -17,10 +17,10 @@ from threefold.assembly.settings.sections import Settings
 from threefold.cli.drill.options import PublicKeyOptions, VerifyOptions
 from threefold.cli.shared.common import ask_opener
 from threefold.cli.shared.options import KeyOptions
-from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.text_file import plain_blanks, read_text
+from threefold.kernel.parsing.text_file import plain_blanks, read_text
 from threefold.operations.drill.reports.chain import expectation_problems, is_expected
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.signing import PublicKey, Signer, public_keys_in

@@ -15,7 +15,7 @@ from threefold.cli.shared.words import facts_table
 from threefold.engine.eject.run import EjectResult
 from threefold.engine.eject.run import eject as write_out
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.output.words import duration, plural, size
 
 
 async def eject(given: EjectOptions) -> None:

@@ -12,8 +12,8 @@ from threefold.assembly.bootstrap.files import agent_of, sets_of_agent
 from threefold.cli.files.options import RunOptions
 from threefold.cli.files.reopening import run_reopening
 from threefold.cli.shared.common import execute, until_signal
-from threefold.engine.files.agent import Agent
-from threefold.kernel.malloc import return_large_blocks
+from threefold.engine.files.storing.agent import Agent
+from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.workflows.serving.last_alert import LastAlert
 
 _SWITCH_INTERVAL_S: Final = 0.0005  # how long a confirmation waits for a thread that scans

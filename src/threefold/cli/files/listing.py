@@ -15,10 +15,10 @@ from rich.segment import Segment, Segments
 from rich.style import Style
 
 from threefold.cli.shared.words import moment, table
-from threefold.engine.files import browse
-from threefold.engine.files.browse import Entry, SetSummary, full_name, milliseconds
+from threefold.engine.files.restoring import browse
+from threefold.engine.files.restoring.browse import Entry, SetSummary, full_name, milliseconds
 from threefold.engine.recover.folder.destination import shown_path
-from threefold.kernel.words import plural, sentence, size
+from threefold.kernel.output.words import plural, sentence, size
 from threefold.storage.files import attributes
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.version import Kind, Version, shown

@@ -17,13 +17,13 @@ from threefold.assembly.bootstrap.keys import keyring_from
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.files.options import RunOptions
 from threefold.cli.shared.settings_reload import SettingsReload
-from threefold.engine.files.agent import Agent
+from threefold.engine.files.storing.agent import Agent
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import REPLACE_HINT
 from threefold.kernel.errors import BadInput, ThreefoldError, UnknownMasterKey
-from threefold.kernel.keys import REPLACE_HINT
 from threefold.kernel.majority import STORES
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.cost.traffic import FILES
 from threefold.operations.cost.traffic_recorder import while_idle
 from threefold.storage.quorum.membership import StoreReplacedError

@@ -19,8 +19,8 @@ from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.guard.watch import Order
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 
 
 def print_plan(config: Path) -> None:

@@ -23,7 +23,7 @@ from threefold.engine.guard.process_lock import is_running
 from threefold.engine.health.active_site import GUARD_SESSION
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.workflows.guard_process import guard_pid
 from threefold.workflows.serving.guard_recorder import read_knowledge
 from threefold.workflows.status.collector import open_for_status, read_holds

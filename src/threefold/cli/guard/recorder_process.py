@@ -12,10 +12,10 @@ from threefold.engine.guard.folder import knowledge_from
 from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.guard.watch import Order
-from threefold.kernel.child_process import python_command, start_child_async
 from threefold.kernel.clock import Clock
+from threefold.kernel.process.child_process import python_command, start_child_async
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 
 CHILD: Final = python_command("threefold.cli.guard.children")
 _SILENT_S: Final = 60.0  # a recorder that works writes a line after each attempt

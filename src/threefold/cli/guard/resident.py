@@ -23,11 +23,11 @@ from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.watch import Guard
 from threefold.engine.health.active_site import HELD_GUARD_SESSION
-from threefold.kernel.child_process import start_child_async
 from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.output.words import exact_duration
+from threefold.kernel.process.child_process import start_child_async
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.words import exact_duration
 from threefold.service.notify import notify_ready
 
 _SETTINGS_POLL_S: Final = 1.0

@@ -9,9 +9,9 @@ from threefold.assembly.bootstrap.guard import guard_files, plan_of
 from threefold.cli.guard.options import GuardOptions
 from threefold.cli.shared.common import execute
 from threefold.engine.guard.process_lock import take_lock
-from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.memory_file import memory_file
+from threefold.kernel.disk.memory_file import memory_file
+from threefold.kernel.process.child_process import python_command
 
 
 def guard(given: GuardOptions) -> None:

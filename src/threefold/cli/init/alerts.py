@@ -17,7 +17,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import BadInput
-from threefold.kernel.words import exact_duration, together
+from threefold.kernel.output.words import exact_duration, together
 from threefold.setup.settings_change import set_receivers
 from threefold.setup.unattended import Unattended
 from threefold.workflows.status.outside_watch import has_outside_heartbeat

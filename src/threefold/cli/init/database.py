@@ -32,7 +32,7 @@ from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import HOOK
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.words import together
+from threefold.kernel.output.words import together
 from threefold.postgres import hosts
 from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import checked_passphrase, refuse_unless_new, store_ports

@@ -27,7 +27,7 @@ from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 from threefold.operations.monitoring.channels import failure_of
 from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new

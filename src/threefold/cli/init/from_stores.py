@@ -27,10 +27,10 @@ from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import moment
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import together
-from threefold.kernel.wrapped_keys import Opener, WrongOpener
+from threefold.kernel.output.words import together
 from threefold.operations.upkeep.hidden.signs import naming_hidden_systems
 from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import refuse_unless_new

@@ -22,7 +22,7 @@ from threefold.cli.init.alerts import try_receivers
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.words import together
+from threefold.kernel.output.words import together
 from threefold.setup.from_stores.credentials import add_credentials
 from threefold.setup.from_stores.given import given_stores
 from threefold.setup.from_stores.missing_secrets import Secret, Waiting, give, waiting_settings

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from threefold.assembly.bootstrap.prices import prices_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.activity import DAY_S, Activity
-from threefold.kernel.words import milliseconds, plural, sentence, together
+from threefold.kernel.output.words import milliseconds, plural, sentence, together
 from threefold.operations.cost.prices import OWN
 from threefold.setup.init_database.outlook import Outlook
 from threefold.setup.init_database.trial import StoreTrial, Trial

@@ -17,10 +17,11 @@ from threefold.cli.keys.options import ExportOptions, RotateOptions, SplitOption
 from threefold.cli.shared.common import ask_passphrase, ask_shares
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import table
-from threefold.kernel import keyfile, secret_file
+from threefold.kernel.crypto import keyfile
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, Damaged
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Opener, Passphrase
 from threefold.operations.upkeep import rewrap
 from threefold.operations.upkeep.rewrap import Split
 from threefold.operations.upkeep.verify_keys import Proofs, prove

@@ -17,7 +17,7 @@ from threefold.engine.recover.plan.replay_plan import segment_begin
 from threefold.engine.recover.plan.single_moments import time_target
 from threefold.engine.recover.point.after_upgrade import last_state_command
 from threefold.kernel.errors import NotFound, Unavailable
-from threefold.kernel.words import sentence, size
+from threefold.kernel.output.words import sentence, size
 from threefold.operations.integrity.findings import describe_gone
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
 from threefold.storage.files.set_stores import stored_sets

@@ -16,8 +16,8 @@ from threefold.cli.shared.common import ask_opener, settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import moment, table
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
+from threefold.kernel.output.words import size
 from threefold.kernel.report import log_event
-from threefold.kernel.words import size
 from threefold.operations.offsite_plan import copies, documents
 from threefold.operations.offsite_plan.copies import PlanCopy
 from threefold.operations.offsite_plan.mirror import outdated_error

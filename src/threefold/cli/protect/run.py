@@ -35,11 +35,11 @@ from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.run import protect as protect_until
 from threefold.engine.protect.snapshot_process import run_at_low_priority
 from threefold.engine.protect.stream import Durability
-from threefold.kernel.child_process import python_command
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.machine_id import this_machine
-from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.machine.machine_id import this_machine
+from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.process.child_process import python_command
 from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
 from threefold.setup.known_systems import note_in_use

@@ -15,8 +15,8 @@ from threefold.cli.prune.options import PruneOptions
 from threefold.cli.shared.words import facts_table, moment
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.features import Feature
-from threefold.kernel.machine_id import this_boot
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.machine.machine_id import this_boot
+from threefold.kernel.output.words import duration, plural, size
 from threefold.operations.upkeep.full_stores import measure_rooms
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.prune_report import PruneReport

@@ -19,8 +19,8 @@ from threefold.engine.undo.results import ChangeList, ChangeSummary
 from threefold.engine.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.malloc import keep_large_blocks
-from threefold.kernel.words import plural
+from threefold.kernel.machine.malloc import keep_large_blocks
+from threefold.kernel.output.words import plural
 
 _DEFAULT_PERIOD: Final = timedelta(hours=1)
 _MAX_TABLES_SHOWN: Final = 6

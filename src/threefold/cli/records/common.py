@@ -23,10 +23,10 @@ from threefold.engine.undo.results import AuditEntry
 from threefold.engine.undo.role_login import NeedsLogin, RoleLogin
 from threefold.engine.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.progress import Progress
-from threefold.kernel.wrapped_keys import Opener
-from threefold.kernel.zones import check_not_repeated
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.zones import check_not_repeated
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from threefold.cli.records.view import known_change, wrapped
 from threefold.cli.shared.output import Output
 from threefold.engine.undo.role_login import LoginRejected, NeedsLogin, PasswordRequired, RoleLogin
 from threefold.kernel.errors import BadInput
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 
 _MAX_PROMPTS: Final = 4
 

@@ -33,8 +33,8 @@ from threefold.engine.undo.results import (
     TableReport,
     WriteReport,
 )
-from threefold.kernel.time_text import iso
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
+from threefold.kernel.parsing.time_text import iso
 
 _WIDTH: Final = 80
 _VALUE_WIDTH: Final = 60

@@ -22,7 +22,7 @@ from threefold.engine.undo.alerts.watcher import WATCHING, WatchHealth, WatchSet
 from threefold.engine.undo.role_login import RoleLogin
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.channels import MassChangeSender
 from threefold.operations.monitoring.endpoint import serve_metrics

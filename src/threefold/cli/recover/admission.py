@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import effective
-from threefold.kernel.loopback import is_loopback
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.network.loopback import is_loopback
+from threefold.kernel.output.sql_text import setting_list
 
 _KINDS: Final = {
     "socket": {"local"},

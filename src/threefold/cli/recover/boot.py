@@ -20,8 +20,8 @@ from threefold.engine.recover.machine.clusters import refuse_folder_of_empty_clu
 from threefold.engine.recover.request import RecoveryResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.progress import Progress
-from threefold.kernel.user_shell import as_owner
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.service.database_owner import run_by

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from threefold.cli.shared.output import Output
-from threefold.kernel.notes import Detail, InResult
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.notes import Detail, InResult
+from threefold.kernel.output.progress import Progress
 
 
 class _BriefProgress:

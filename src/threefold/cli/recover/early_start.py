@@ -17,7 +17,7 @@ from threefold.cli.shared.progress import BarProgress
 from threefold.engine.recover.files.file_sets import RecoveredSet
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.folder.running_mark import present
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.postmaster import postmaster_of
 
 Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people

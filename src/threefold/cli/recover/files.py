@@ -17,17 +17,17 @@ from threefold.assembly.bootstrap.files_secrets import all_excluded
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.later import reading_outlines
 from threefold.cli.shared.words import moment
-from threefold.engine.files.hold import Hold, hold_file, read_hold, restored_to, write_hold
-from threefold.engine.files.restore_result import unstored_lines
+from threefold.engine.files.restoring.hold import Hold, hold_file, read_hold, restored_to, write_hold
+from threefold.engine.files.restoring.result import unstored_lines
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
-from threefold.kernel.progress import Progress
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.words import plural, size
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural, size
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.home import Home
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import time_of

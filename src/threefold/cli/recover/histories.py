@@ -17,8 +17,8 @@ from threefold.engine.recover.point.history_question import UndecidedHistories
 from threefold.engine.recover.point.kept_history import interrupted_choice
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import sentence
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import sentence
 
 _MAX_LINE_BYTES: Final = 4096
 _WIDTH: Final = 80

@@ -11,10 +11,10 @@ from pathlib import Path
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.options import RecoverOptions
-from threefold.engine.files.later_outline import outline_of_large_set
+from threefold.engine.files.later.outline import outline_of_large_set
 from threefold.engine.health.applications import may_lack_files
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import ObjectStore

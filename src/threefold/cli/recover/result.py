@@ -15,7 +15,7 @@ from threefold.cli.shared import words
 from threefold.engine.recover.point.verdict import Verdict
 from threefold.engine.recover.request import RecoveryResult
 from threefold.engine.recover.settings.connections import Connections
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.words import duration, size
 from threefold.postgres.server.postmaster import postmaster_of
 
 _NO_VERDICT = {"loss": "`threefold list` shows whether the stores can lack the last commits."}

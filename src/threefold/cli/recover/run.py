@@ -29,7 +29,7 @@ from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.recover.result import database_lines, details, earlier_run_lines, facts, loss_lines, successor_line
 from threefold.cli.recover.superuser import reading_superuser
 from threefold.cli.shared.terminal import Terminal
-from threefold.engine.files.hold import on_lines
+from threefold.engine.files.restoring.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
 from threefold.engine.recover.folder.destination import disk_errors, read_marker
 from threefold.engine.recover.machine.clusters import debian_clusters
@@ -40,9 +40,9 @@ from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, Se
 from threefold.engine.recover.run import recover as recover_now
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.malloc import keep_large_blocks
-from threefold.kernel.notes import Detail
-from threefold.kernel.progress import Progress
+from threefold.kernel.machine.malloc import keep_large_blocks
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.output.progress import Progress
 from threefold.setup.from_stores.successor import has_source, is_recovered, point_at_recovered, replace_switch
 from threefold.workflows.disaster.recovery import protected_server
 from threefold.workflows.disaster.takeover_checks import refuse_during_switch, refuse_unless_lost

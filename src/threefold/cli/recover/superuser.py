@@ -10,7 +10,7 @@ from threefold.assembly.bootstrap.components import Components
 from threefold.cli.recover.files import is_folder_of_up
 from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.workflows.disaster.stored_settings import read_newest
 
 

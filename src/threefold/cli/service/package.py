@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.installation import DEBIAN_HOME, package_folder
-from threefold.kernel.user_shell import SYSTEM_PATH
+from threefold.kernel.output.user_shell import SYSTEM_PATH
 from threefold.service.install import remove_units, restart_in_turn
 from threefold.service.package_use import package_processes, package_units, unused_versions
 from threefold.service.roles import Role

@@ -22,10 +22,10 @@ from threefold.assembly.settings.sections import load
 from threefold.assembly.settings.system_files import is_crm_only
 from threefold.cli.shared.existing_database import active_primary, configured_primary
 from threefold.cli.shared.find_settings import NAME, system_files
-from threefold.kernel.child_process import python_command, start_child
+from threefold.kernel.disk.variables_file import usable_variables
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.user_shell import SYSTEM_PATH
-from threefold.kernel.variables_file import usable_variables
+from threefold.kernel.output.user_shell import SYSTEM_PATH
+from threefold.kernel.process.child_process import python_command, start_child
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.service.account import find_account
 from threefold.service.package_use import other_units, package_processes, package_units

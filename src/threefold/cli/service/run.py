@@ -20,8 +20,8 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.user_shell import calling_shell
-from threefold.kernel.words import plural
+from threefold.kernel.output.user_shell import calling_shell
+from threefold.kernel.output.words import plural
 from threefold.service.install import remove_units, restart_in_turn
 from threefold.service.restart_check import refuse_unusable_settings
 from threefold.service.roles import Role, is_bridge, parse_roles

@@ -21,11 +21,11 @@ from threefold.assembly.settings.sections import Settings, load_without_invalid
 from threefold.assembly.settings.values import duration
 from threefold.cli.shared.find_settings import refuse_if_system_not_named
 from threefold.cli.shared.output import STARTER, Output
-from threefold.kernel import shares
+from threefold.kernel.crypto import shares
+from threefold.kernel.crypto.shares import RestoredSecret
+from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.event_loop import EventLoop
-from threefold.kernel.shares import RestoredSecret
-from threefold.kernel.wrapped_keys import Opener, Passphrase
+from threefold.kernel.network.event_loop import EventLoop
 from threefold.service.notify import notify_ready
 
 T = TypeVar("T")

@@ -23,10 +23,10 @@ from threefold.engine.guard import process_lock
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import REMOVE_HOOK, drop_slot
 from threefold.engine.production.standing import Role
-from threefold.kernel import words
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.output import words
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import ExistingPrimary
 from threefold.setup.home import Home

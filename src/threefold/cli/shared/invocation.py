@@ -16,9 +16,9 @@ from typing import Final
 
 from threefold.cli.shared.find_settings import NAME, find_settings
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.hints import Shell, as_typed, with_manual_in
 from threefold.kernel.installation import manual_folder
-from threefold.kernel.user_shell import calling_shell, naming_settings, program_for_sudo
+from threefold.kernel.output.hints import Shell, as_typed, with_manual_in
+from threefold.kernel.output.user_shell import calling_shell, naming_settings, program_for_sudo
 
 
 @dataclass(slots=True)

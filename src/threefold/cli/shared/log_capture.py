@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from threefold.assembly import telemetry
-from threefold.kernel.malloc import share_one_heap
+from threefold.kernel.machine.malloc import share_one_heap
 from threefold.kernel.report import log_event
 
 _DRAIN_TIMEOUT_S: Final = 0.5  # a child process that outlives this one keeps the pipe open

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from threefold.assembly.bootstrap.components import Components
     from threefold.assembly.settings.sections import Settings
     from threefold.cli.shared.output import Output
-    from threefold.kernel.wrapped_keys import Opener
+    from threefold.kernel.crypto.wrapped_keys import Opener
 
 # ruff: noqa: PLC0415 - the methods import what they need when a verb runs
 

@@ -26,9 +26,9 @@ from typing import TYPE_CHECKING, Any, Final
 from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.json_value import json_value
-from threefold.kernel.notes import Detail, StoreAway, kind_fields
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.output.json_value import json_value
+from threefold.kernel.output.notes import Detail, StoreAway, kind_fields
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.report import log_event
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from rich.text import Text
 from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.wrapping import wrap
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.notes import kind_fields
+from threefold.kernel.output.notes import kind_fields
 
 _LINES_EVERY_S = 0.5
 

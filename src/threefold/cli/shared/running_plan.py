@@ -14,9 +14,9 @@ from threefold.assembly.bootstrap.components import open_parts, store_configs
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
-from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.operations.offsite_plan.service import PlanService
 from threefold.operations.offsite_plan.web.app import create_app

@@ -15,7 +15,7 @@ from threefold.cli.shared.common import execute, on_signal, with_hangup
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.options import ServerOptions
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.open_files import raise_open_file_limit
+from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.workflows.serving.monitoring import Monitors, monitoring
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]

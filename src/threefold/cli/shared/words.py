@@ -6,7 +6,7 @@ from rich import box
 from rich.table import Table
 
 from threefold.cli.shared.fitting_table import FittingTable
-from threefold.kernel.words import moment
+from threefold.kernel.output.words import moment
 
 __all__ = ["facts_table", "moment", "table"]
 

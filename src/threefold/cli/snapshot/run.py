@@ -34,9 +34,9 @@ from threefold.engine.snapshot.server_record import record_server
 from threefold.engine.snapshot.settled import until_settled
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
-from threefold.kernel.malloc import return_large_blocks
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import duration, size
+from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import duration, size
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink

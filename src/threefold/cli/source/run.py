@@ -30,10 +30,10 @@ from threefold.engine.source.observation import observe
 from threefold.engine.source.session import message_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.finding_format import json_fields
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.finding_format import json_fields
+from threefold.kernel.output.progress import NoProgress
+from threefold.kernel.output.words import plural
 from threefold.kernel.report import log_event
-from threefold.kernel.words import plural
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.operations.status.copy_form import copy_json, time_of
 from threefold.postgres.conninfo import checked_conninfo

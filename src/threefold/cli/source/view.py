@@ -9,7 +9,7 @@ from rich.markup import escape
 
 from threefold.cli.shared.words import facts_table, moment, table
 from threefold.engine.health.protection import Protection
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.output.words import duration, plural, size
 from threefold.operations.status.copy_form import copy_state, time_of
 
 if TYPE_CHECKING:  # `threefold status` loads these only with [source]
@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # `threefold status` loads these only with [source]
     from threefold.engine.source.config import SourceConfig
     from threefold.engine.source.promotion import Promotion
     from threefold.engine.source.rows.compare import TableComparison
-    from threefold.kernel.finding import Finding
+    from threefold.kernel.output.finding import Finding
 
 
 def finding_lines(findings: list[Finding]) -> list[str]:

@@ -9,8 +9,8 @@ from threefold.cli.standby.options import StandbyOptions
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.replica import make_replica
 from threefold.kernel.errors import BadInput
-from threefold.kernel.malloc import keep_large_blocks
-from threefold.kernel.words import size
+from threefold.kernel.machine.malloc import keep_large_blocks
+from threefold.kernel.output.words import size
 
 
 async def create_replica(given: StandbyOptions, folder: Path) -> None:

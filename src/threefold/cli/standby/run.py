@@ -16,7 +16,7 @@ from threefold.cli.standby.replica import create_replica
 from threefold.engine.failover.agent import Agent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.metrics import Sample
+from threefold.kernel.output.metrics import Sample
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.system_metrics import STANDBY_READY
 from threefold.workflows.serving.monitoring import Monitors, monitoring

@@ -13,7 +13,7 @@ from threefold.cli.status.options import StatusOptions
 from threefold.engine.health.loss import describe
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.kernel.errors import BadInput
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold.operations.status.loss_form import loss_json
 from threefold.storage.quorum.recovery_reader import read_extent
 

@@ -12,8 +12,8 @@ from threefold.cli.status.files import coloured
 from threefold.cli.status.view import indented
 from threefold.engine.health.cause_words import plain
 from threefold.engine.health.protection import GRAVEST
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import plural
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import plural
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import systems_summary
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.engine.health.loss import LossState, remedy
 from threefold.engine.health.protection import Protection
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import protected_text, state_text, with_start
 

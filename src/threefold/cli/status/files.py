@@ -12,7 +12,7 @@ from threefold.cli.shared.words import table
 from threefold.engine.check.applications import NO_FILES, without_files
 from threefold.engine.health.left_out import DATABASE
 from threefold.engine.health.protection import Protection
-from threefold.kernel.words import size
+from threefold.kernel.output.words import size
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.operations.status.wording import TONES, Tone, files_remarks, files_rpo_text
 

@@ -8,7 +8,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.status.summary import ALWAYS_SHOWN
 from threefold.engine.health.causes import Event, Origin, events_of
-from threefold.kernel.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free

@@ -20,7 +20,7 @@ from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
 from threefold.cli.status.released import with_release_as_cause
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.open_files import raise_open_file_limit
+from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.setup.home import Home

@@ -23,9 +23,9 @@ from threefold.engine.health.causes import Event, Origin, events_of
 from threefold.engine.health.commit_wait import WAIT
 from threefold.engine.health.protection import Assessment
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding
-from threefold.kernel.notes import Doubt, StoreAway
-from threefold.kernel.words import moment, sentence
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.notes import Doubt, StoreAway
+from threefold.kernel.output.words import moment, sentence
 from threefold.operations.recovery_time.outlook import Outlook
 from threefold.operations.recovery_time.words import about
 from threefold.operations.status import wording

@@ -18,8 +18,8 @@ from threefold.cli.status.sites import sites_lines
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, LeaderSeen, StoreSeen
 from threefold.engine.undo.alerts.beacon import Alert
-from threefold.kernel.finding import Severity
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.finding import Severity
+from threefold.kernel.output.words import duration, size
 from threefold.operations.recovery_time.outlook import Outlook
 from threefold.operations.recovery_time.words import about
 from threefold.operations.status import wording

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from threefold.assembly import telemetry
 from threefold.cli.storage.options import InitOptions, ServeOptions
 from threefold.kernel.errors import BadInput
-from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.service.notify import notify_ready

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from threefold.assembly.bootstrap.components import store_configs
 from threefold.cli.shared.options import CONFIG, KeyOptions
+from threefold.kernel.crypto.wrapped_keys import WrongOpener
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.wrapped_keys import WrongOpener
 from threefold.operations.upkeep.hidden.signs import hiding_sentence, hiding_stores, name_hidden_objects
 from threefold.setup.from_stores.successor import is_new
 

@@ -15,9 +15,9 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import SECRET_FILES, Store
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
-from threefold.kernel import text_file
-from threefold.kernel.atomic_file import owner_of
+from threefold.kernel.disk.atomic_file import owner_of
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.parsing import text_file
 from threefold.service.restart_check import services_lack
 from threefold.setup.from_stores.given import GivenStore
 from threefold.setup.init_database.dialogue import Dialogue

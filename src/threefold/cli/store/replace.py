@@ -25,8 +25,8 @@ from threefold.engine.health.wake_up import current_leader
 from threefold.engine.protect.fill import AHEAD
 from threefold.engine.protect.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import duration, size
 from threefold.operations.upkeep.listing import holdings
 from threefold.service.folder_services import running_services
 from threefold.storage.quorum import object_keys

@@ -18,8 +18,8 @@ from threefold.cli.shared.words import moment, table
 from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StatusOptions
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.rate_limit import rate_of
-from threefold.kernel.words import plural, size
+from threefold.kernel.network.rate_limit import rate_of
+from threefold.kernel.output.words import plural, size
 from threefold.operations.integrity.evidence import of_scrub
 from threefold.operations.integrity.review import record_failed_run, review
 from threefold.operations.upkeep.inventory import Inventory, StoreStatus, take_inventory

@@ -19,12 +19,12 @@ from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.words import table
 from threefold.cli.store.options import UnhideOptions
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.hardening import keep_out_of_dumps
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
-from threefold.kernel.hardening import keep_out_of_dumps
-from threefold.kernel.keys import Keyring
-from threefold.kernel.time_text import read_moment
-from threefold.kernel.words import plural, size
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.output.words import plural, size
+from threefold.kernel.parsing.time_text import read_moment
 from threefold.operations.upkeep.hidden.key_repair import StoreOutcome
 from threefold.operations.upkeep.hidden.run import Unhide
 from threefold.operations.upkeep.hidden.signs import of_system, systems_in

@@ -11,8 +11,8 @@ from threefold.cli.shared.output import Output
 from threefold.console.folder import LOCK, last_url, note_url
 from threefold.console.links import Links, Role
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.file_lock import is_locked
 from threefold.setup.create import free_ports
 from threefold.setup.ports import port_problem
 from threefold.supervisor.restarts import RestartCallbacks

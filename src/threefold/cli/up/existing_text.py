@@ -12,9 +12,9 @@ from rich.markup import escape
 from threefold.cli.up.own_primary import quoted
 from threefold.engine.health import manager_advice as advice
 from threefold.engine.health.manager import Manager
-from threefold.kernel import words
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output import words
+from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.hosts import has_several
 from threefold.setup import slot_limit
 from threefold.setup.existing_primary import Access, ExistingPrimary

@@ -8,7 +8,7 @@ import stat
 import sys
 from typing import Any, TextIO
 
-from threefold.kernel.spare_files import NO_ROOM
+from threefold.kernel.disk.spare_files import NO_ROOM
 
 
 def drop_output_without_room() -> None:

@@ -11,7 +11,7 @@ from threefold.assembly.bootstrap.no_credentials import credential_remedies, cre
 from threefold.assembly.settings.toml_tables import OFF
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.question import may_ask
-from threefold.kernel import text_file
+from threefold.kernel.parsing import text_file
 from threefold.setup.from_stores.successor import is_new
 from threefold.setup.home import Home
 from threefold.storage.quorum.store_status import REPLACE_PAGE

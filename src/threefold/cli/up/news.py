@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from threefold.engine.health.cause_words import plain
-from threefold.kernel import state_events
+from threefold.kernel.output import state_events
 
 _RECORD: Final = re.compile(r"(?P<time>\S+) \[(?P<level>\w+)\] (?P<event>.*?)(?P<fields>(?: \w+=.*)?)")
 _FIELD: Final = re.compile(r""" (\w+)=('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|\S*)""")

@@ -21,7 +21,7 @@ from threefold.engine.production.judgement import Judgement, judge_primary
 from threefold.engine.production.standing import is_chosen
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.home import Home
 from threefold.workflows.production import choose_as_production, decide_open_fork, standing_reason, withdraw_choice
 

@@ -26,9 +26,9 @@ from threefold.cli.shared.invocation import invocation, use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.cli.up.lossy_output import drop_output_without_room
-from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.child_process import python_command, start_child
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.version import version
 from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor import hand_over

@@ -14,8 +14,8 @@ from threefold.cli.shared.common import execute
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.cli.up.missing_secrets import with_missing_secrets
 from threefold.cli.up.options import UpOptions
-from threefold.kernel.child_process import start_child
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.process.child_process import start_child
 from threefold.service.folder_services import running_services, stopped_services
 from threefold.service.sudo import as_root
 from threefold.service.systemctl import systemd_runs

@@ -16,7 +16,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.existing_database import after_stop
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.json_value import json_value
+from threefold.kernel.output.json_value import json_value
 from threefold.setup.existing_primary import ExistingPrimary
 from threefold.setup.home import Home
 

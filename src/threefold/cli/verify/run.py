@@ -19,9 +19,9 @@ from threefold.engine.recover.verification.findings import (
 from threefold.engine.recover.verification.verify import VerifyReport, verify_stored
 from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import plural, sentence, size
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural, sentence, size
 from threefold.operations.integrity.evidence import of_verification
 from threefold.operations.integrity.review import record_failed_run, review
 from threefold.storage.files.set_stores import SetStores, stored_sets

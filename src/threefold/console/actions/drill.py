@@ -15,8 +15,8 @@ from threefold.console.jobs.record import Job
 from threefold.console.visit import Visit
 from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.errors import Refused
-from threefold.kernel.progress import NoProgress
-from threefold.kernel.words import duration
+from threefold.kernel.output.progress import NoProgress
+from threefold.kernel.output.words import duration
 from threefold.operations.drill.result import Check
 from threefold.operations.drill.result_words import needs
 from threefold.operations.drill.runner import Drill

@@ -14,7 +14,7 @@ from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.next_action import GO_ON
 from threefold.console.visit import Visit
 from threefold.kernel.errors import Refused
-from threefold.kernel.finding import Severity
+from threefold.kernel.output.finding import Severity
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.quorum.constants import QUORUM
 from threefold.workflows.status.health import setup_of

@@ -14,7 +14,7 @@ from threefold.console.visit import Visit
 from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.machine.first_checks import check_access
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.words import duration, size
 from threefold.operations.status.wording import headline
 from threefold.postgres.binaries import account
 from threefold.storage.vault.chunk_store import Vault

@@ -27,7 +27,7 @@ from threefold.engine.recover.plan.targets import Latest, Target
 from threefold.engine.recover.point.kept_history import has_history
 from threefold.engine.recover.point.protected_server import FRESH
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.binaries import account
 from threefold.workflows.disaster.recovery import protected_server
 from threefold.workflows.disaster.switch_host import why_no_primary_here

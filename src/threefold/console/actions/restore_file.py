@@ -15,11 +15,11 @@ from threefold.console import restored_files
 from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.catalogues import catalogues_of, path_of
 from threefold.console.visit import Visit
-from threefold.engine.files import browse
-from threefold.engine.files.doubts import doubts_of
+from threefold.engine.files.restoring import browse
+from threefold.engine.files.restoring.doubts import doubts_of
 from threefold.kernel.errors import BadInput, NotFound, Refused
-from threefold.kernel.time_text import read_moment
-from threefold.kernel.words import duration, exact_duration, plural, size
+from threefold.kernel.output.words import duration, exact_duration, plural, size
+from threefold.kernel.parsing.time_text import read_moment
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Why
 from threefold.storage.files.version import Kind, Version, microseconds, shown

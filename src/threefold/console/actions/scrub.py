@@ -13,7 +13,7 @@ from threefold.console.actions.action import Action, Fields, Preview
 from threefold.console.store_facts import Contents, contents_of
 from threefold.console.visit import Visit
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.output.words import duration, plural, size
 from threefold.operations.cost.measurements import Flow
 from threefold.operations.cost.model import requests_cost, transfer_cost
 from threefold.operations.drill.reports.wording import money

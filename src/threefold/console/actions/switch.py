@@ -22,7 +22,7 @@ from threefold.engine.failover.switching.steps import StepKind
 from threefold.engine.failover.switching.switch_request import SwitchRequest, health_evidence, refusal
 from threefold.engine.failover.switching.switch_words import differences_text, remaining_steps
 from threefold.kernel.errors import Refused
-from threefold.kernel.words import sentence, size
+from threefold.kernel.output.words import sentence, size
 from threefold.operations.status.site_words import rebuild_command
 from threefold.workflows.disaster.switch_host import is_carried_out_here, why_not_here
 from threefold.workflows.disaster.switch_request import cluster_warning, dry_run, read_request

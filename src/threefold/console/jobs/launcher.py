@@ -12,9 +12,9 @@ from typing import Final
 from urllib.parse import quote
 
 from threefold.console.jobs.record import CANCEL, ID, LOG, SETTLE, Job, load_job
-from threefold.kernel.child_process import python_command, start_child
+from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
-from threefold.kernel.file_lock import try_lock
+from threefold.kernel.process.child_process import python_command, start_child
 
 _RUNNER: Final = "threefold.console.jobs.runner"  # it runs as a process, and imports the actions
 

@@ -16,7 +16,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from threefold.kernel import secret_file
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import ThreefoldError
 
 ID: Final = re.compile(r"[0-9a-f]{12}")

@@ -19,10 +19,10 @@ from typing import Final
 import psutil
 
 from threefold.console.jobs.record import LOG, OUTPUT, SETTLE, End, Job, State, command_line, load_job
-from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.process_image import unblock_stop_signals
-from threefold.kernel.words import first_line
+from threefold.kernel.output.words import first_line
+from threefold.kernel.process.child_process import python_command, start_child
+from threefold.kernel.process.process_image import unblock_stop_signals
 
 _POLL_S: Final = 0.2
 _STOP_TIMEOUT_S: Final = 60.0

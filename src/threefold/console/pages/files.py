@@ -16,8 +16,8 @@ from threefold.console.catalogues import catalogues_of, path_of
 from threefold.console.jobs.record import Job
 from threefold.console.restored_files import KEPT_S, remove_restored, restored_file
 from threefold.console.visit import SYSTEM, TEMPLATES, Visit, route
-from threefold.engine.files import browse
-from threefold.engine.files.tree import with_parents
+from threefold.engine.files.restoring import browse
+from threefold.engine.files.restoring.tree import with_parents
 from threefold.kernel.errors import Damaged, NotFound, Refused
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.set_stores import stored_sets

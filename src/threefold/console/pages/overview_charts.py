@@ -7,7 +7,7 @@ from typing import Final
 
 from threefold.console.pages.overview_flow import milliseconds
 from threefold.engine.health.history import STEP_S, History
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 
 HEIGHT: Final = 100
 _SPANS: Final = (15, 30, 60, 90)  # in steps; a chart has the shortest one that holds the history

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.operations.monitoring.stored_facts import Snapshots
 from threefold.operations.recovery_time.words import about
 from threefold.operations.status import wording

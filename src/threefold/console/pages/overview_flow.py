@@ -11,7 +11,7 @@ from threefold.console.words import store_words
 from threefold.engine.failover.agent_beacon import SILENCE_S
 from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.health.protection import GRAVEST, Protection, state_of
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.output.words import duration, plural, size
 from threefold.operations.status import site_words
 from threefold.operations.status.copy_form import copy_state
 from threefold.operations.status.system_status import ProtectionStatus

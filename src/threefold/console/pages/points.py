@@ -17,8 +17,8 @@ from threefold.engine.recover.plan.log import opened_log
 from threefold.engine.recover.plan.single_moments import time_target
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.time_text import iso
-from threefold.kernel.words import size
+from threefold.kernel.output.words import size
+from threefold.kernel.parsing.time_text import iso
 from threefold.operations.status.log_activity import Activity, ActivityReader
 from threefold.operations.status.periods import periods_of
 from threefold.operations.status.recovery_points import RecoveryPoints

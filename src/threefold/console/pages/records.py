@@ -17,7 +17,7 @@ from threefold.engine.undo.audit_trail import undo_action
 from threefold.engine.undo.command import command_words, with_options
 from threefold.engine.undo.results import UndoRequest
 from threefold.kernel.errors import Refused
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.ui.web.undo import routes
 from threefold.ui.web.undo.backend import Json, RecordsBackend
 from threefold.ui.web.undo.routes import Handler, PageHost

@@ -16,7 +16,7 @@ from threefold.engine.failover.switching import switch_words
 from threefold.engine.failover.switching.steps import Switch, is_automatic
 from threefold.engine.failover.switching.switch_request import bytes_behind
 from threefold.engine.health.beacon import SILENCE_S
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.words import duration, size
 from threefold.operations.status import site_words
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.operations.status.wording import Line

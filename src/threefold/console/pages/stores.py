@@ -11,7 +11,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.console.store_facts import answering, contents_of, newest_locks
 from threefold.console.visit import SYSTEM, Visit, route
 from threefold.console.words import store_words
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
 from threefold.operations.cost.objectives import Objectives
 from threefold.operations.cost.prices import money
 from threefold.operations.status.system_status import ProtectionStatus

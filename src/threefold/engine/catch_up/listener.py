@@ -20,8 +20,8 @@ from starlette.types import ASGIApp
 from threefold.engine.catch_up.source import MAX_READ_BYTES, ROUTES, FenceRequest, LogSource
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.ui.web import access
 
 _STATUS: Final = {BadInput: 400, Refused: 409, Unavailable: 503, Damaged: 500, ThreefoldError: 500}

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from threefold.engine.recover.wal.pg_wal import split, zero_rest
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.folders import sync_folder
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, records, segment_name
 from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history, timeline_at

@@ -10,10 +10,10 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from threefold.engine.catch_up.source import MAX_READ_BYTES, ROUTES, FenceRequest, LogView
-from threefold.kernel import http_client
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.network import http_client
+from threefold.kernel.process.tasks import cancel_and_wait
 
 T = TypeVar("T")
 _NEXT_SERVER_S: Final = 1.0

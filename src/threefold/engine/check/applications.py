@@ -7,7 +7,7 @@ from typing import Final
 
 from threefold.engine.health.applications import Application, PresetFiles
 from threefold.engine.health.left_out import LeftOut
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 NO_FILES: Final = "Files outside the database (attachments, keys) are not protected."
 

@@ -18,7 +18,7 @@ from threefold.engine.health.manager import Manager, Tool, is_ours
 from threefold.engine.health.manager_advice import NAMES
 from threefold.engine.health.primary_facts import SETTINGS, Facts, NodeFacts
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 SLOT: Final = "replication slot"
 _PRE_PROMOTE: Final = "pre_promote"

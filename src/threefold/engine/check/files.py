@@ -18,22 +18,22 @@ from typing import Final
 import psycopg
 
 from threefold.engine.check.files_survey import Examples, Survey, survey
-from threefold.engine.files.mounts import remote_file_system
-from threefold.engine.files.references import Connection, Fault, Folder, check_references, normalised, read_only
-from threefold.engine.files.row_databases import databases_of
-from threefold.engine.files.row_findings import RowSource
-from threefold.engine.files.source import excluding
-from threefold.engine.files.volumes import is_volume
-from threefold.engine.files.watch_limit import watch_limit
+from threefold.engine.files.rows.databases import databases_of
+from threefold.engine.files.rows.findings import RowSource
+from threefold.engine.files.rows.references import Connection, Fault, Folder, check_references, normalised, read_only
+from threefold.engine.files.sources.mounts import remote_file_system
+from threefold.engine.files.sources.source import excluding
+from threefold.engine.files.sources.volumes import is_volume
+from threefold.engine.files.watching.watch_limit import watch_limit
 from threefold.engine.health.acceptance import accept_hint, is_accepted, quoted
 from threefold.engine.health.database_pattern import is_pattern
 from threefold.engine.health.files_beacon import FilesProblemKind, SetStatus
 from threefold.kernel.clock import Clock
-from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.threads import in_own_thread
-from threefold.kernel.words import plural, size
+from threefold.kernel.network.deadline import deadline
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import plural, size
+from threefold.kernel.process.threads import in_own_thread
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn

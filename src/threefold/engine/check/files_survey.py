@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files import folder as folders
-from threefold.engine.files.references import Folder
+from threefold.engine.files.rows.references import Folder
+from threefold.engine.files.sources import folder as folders
 
 _MAX_EXAMPLES: Final = 3
 # Folders that grow with each stored change, by the entries that identify them.

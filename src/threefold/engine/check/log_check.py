@@ -17,10 +17,10 @@ from threefold.engine.protect.comparison import Comparison, HeldBack, compare
 from threefold.engine.protect.continuity import Continuation, NewPart
 from threefold.engine.protect.log_init import is_uninitialised, open_or_create_log
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.features import Feature, FeatureGate, allow_all
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.keys import Keyring
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.report import discard_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated

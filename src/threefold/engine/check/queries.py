@@ -23,7 +23,7 @@ from threefold.engine.health.primary_facts import (
 )
 from threefold.engine.health.recognition import application_in
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres import hosts, maintenance
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database

@@ -11,9 +11,9 @@ from threefold.engine.recover.machine.needs import extensions_in_use, machine_ne
 from threefold.engine.recover.machine.requirements import database_names
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.finding_format import slug
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding_format import slug
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import Binaries
 from threefold.storage.vault.server_record import ServerRecord
 

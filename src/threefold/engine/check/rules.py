@@ -32,10 +32,10 @@ from threefold.engine.health.commit_rules import (
 )
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.primary_facts import Facts, Override, StandbyFacts
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.finding_format import slug
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding_format import slug
+from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.postgres_versions import MAJORS
-from threefold.kernel.sql_text import identifier
 from threefold.storage.vault.server_record import grant_rules
 
 _MIN_SLOT_KEEP_MB = 4 * 1024

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from threefold.engine.health.primary_facts import Facts
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.sql_text import identifier
 from threefold.storage.vault.server_record import grant_rules, revoke_rules
 
 

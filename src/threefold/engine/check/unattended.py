@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from threefold.engine.health.primary_facts import Facts
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 
 def of_guard(facts: Facts, awaited: int) -> Iterator[Finding]:

@@ -6,10 +6,10 @@ import asyncio
 from pathlib import Path
 
 from threefold.engine.recover.folder.destination import disk_errors
-from threefold.kernel.atomic_file import replace_file
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.storage.quorum.documents import is_document_key, open_document
 from threefold.storage.quorum.object_keys import DOCUMENTS
 from threefold.storage.stores.store import ObjectStore, Unknown, list_keys

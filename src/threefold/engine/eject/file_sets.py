@@ -11,15 +11,15 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files.doubts import gap_notes
-from threefold.engine.files.restore import Existing, restore_files
-from threefold.engine.files.restore_result import Listing, unstored_lines
-from threefold.engine.files.retired import retired_sets
+from threefold.engine.files.reporting.retired import retired_sets
+from threefold.engine.files.restoring.doubts import gap_notes
+from threefold.engine.files.restoring.restore import Existing, restore_files
+from threefold.engine.files.restoring.result import Listing, unstored_lines
 from threefold.engine.recover.folder.destination import disk_errors, write_durably
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
 from threefold.storage.files.set_stores import SetStores

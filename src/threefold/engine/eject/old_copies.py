@@ -14,7 +14,7 @@ from threefold.engine.recover.plan.replay_plan import choose
 from threefold.engine.recover.plan.targets import Immediate
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.engine.recover.wal.wal_files import place_wal
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.copy_records import CopyRecords

@@ -55,10 +55,10 @@ from threefold.engine.recover.wal.uncommitted import move_warnings
 from threefold.engine.recover.wal.wal_files import prepared_wal
 from threefold.engine.recover.wal.wal_scan import WalScan, between, limits
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal.layout import PAGE_BYTES, Record
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import History, parse_history

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from threefold.kernel.sql_text import plain_literal
+from threefold.kernel.output.sql_text import plain_literal
 from threefold.postgres import text_indexes
 from threefold.postgres.collations import IN_USE, digests_query
 from threefold.postgres.server import copied_sequences

@@ -13,7 +13,7 @@ from threefold.engine.failover.switching.standby_manager import StandbyManager
 from threefold.engine.failover.switching.steps import Active
 from threefold.engine.failover.switching.switch import SwitchDeps
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.storage.stores.store import ObjectStore
 

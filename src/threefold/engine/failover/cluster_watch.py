@@ -15,9 +15,9 @@ from threefold.engine.check.nodes import managed_nodes
 from threefold.engine.failover.policy import CLUSTER_GRACE_S, ClusterSeen
 from threefold.engine.health.manager import Manager, recorded_manager
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres import hosts
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.stores.store import ObjectStore

@@ -13,7 +13,7 @@ from typing import Final, Literal
 
 from threefold.engine.failover.policy import CLUSTER_GRACE_S, FailoverPolicy
 from threefold.engine.health.manager import Manager
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 # A restart of PostgreSQL refuses connections for about this long and should not cause a switch.
 _RESTART_S: Final = 1.0

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 

@@ -10,11 +10,11 @@ from typing import BinaryIO, Final
 
 from threefold.engine.guard import process_lock
 from threefold.engine.guard.folder import DETACHED, GuardFolder, hand_over
-from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.disk.spare_files import NO_ROOM
 from threefold.kernel.errors import BadInput
-from threefold.kernel.spare_files import NO_ROOM
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.process.child_process import python_command, start_child
+from threefold.kernel.process.threads import in_own_thread
 
 _MAX_LOG_BYTES: Final = 2**20
 _FROZEN_AFTER_S: Final = 15.0

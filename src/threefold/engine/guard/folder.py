@@ -6,7 +6,7 @@
     {system}.periods     the periods whose end the stores do not have yet
     {system}.going-on    work goes on until the protection is back; "asked" in it: by `threefold guard --now`
     {system}.log         the log of a guard that was started in the background
-    .spare/              room for these files on a full disk (kernel/spare_files.py)
+    .spare/              room for these files on a full disk (kernel/disk/spare_files.py)
 
 Without the folder, a guard acts only after it has read the stores once.
 """
@@ -25,7 +25,7 @@ from typing import Any, Final, Literal
 from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.production.standing import Role
 from threefold.engine.production.succession import succession_from
-from threefold.kernel.spare_files import SpareFiles
+from threefold.kernel.disk.spare_files import SpareFiles
 
 DETACHED: Final = "THREEFOLD_GUARD_DETACHED"  # in the environment of a guard that no supervisor has started
 # A running guard renews the decision to go on. One that is older than this was made about another outage.

@@ -15,11 +15,11 @@ from threefold.engine.guard.policy import Reading
 from threefold.engine.health.agent_links import STAND_IN, WalSender
 from threefold.engine.production.server_marks import ServerMarks, identify_server
 from threefold.engine.production.standing import Server
-from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sql_text import literal
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.network.deadline import deadline
+from threefold.kernel.output.sql_text import literal
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses

@@ -9,10 +9,10 @@ from typing import Final
 
 from threefold.engine.guard.folder import GuardFolder, hand_over
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk.file_lock import is_locked_by, try_lock
+from threefold.kernel.disk.spare_files import SpareFiles, overwrite
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.file_lock import is_locked_by, try_lock
-from threefold.kernel.machine_id import this_machine
-from threefold.kernel.spare_files import SpareFiles, overwrite
+from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.version import version
 
 _POLL_S: Final = 0.05

@@ -15,9 +15,9 @@ from threefold.engine.health.active_site import ActiveSite
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.production.succession import Chain
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.features import Feature, FeatureGate
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
 from threefold.storage.quorum.declarations import Declared, declare, list_declarations

@@ -27,7 +27,7 @@ from threefold.engine.health.active_site import APPLICATION_NAME, GUARD_SESSION,
 from threefold.engine.production.standing import Role
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.finding import Phrase
+from threefold.kernel.output.finding import Phrase
 from threefold.kernel.report import Level, Report
 from threefold.storage.quorum.period_keys import period_key
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 
 _OF_A_SET: Final = ("missing", "mass-change", "link", "open", "busy", "rows", "lookup")
 _OF_THE_SYSTEM: Final = ("set", "keys", "elsewhere", "database", "folder")

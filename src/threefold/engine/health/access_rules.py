@@ -7,7 +7,7 @@ import re
 from contextlib import suppress
 from typing import Final
 
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 SOCKET: Final = "[local]"  # PostgreSQL's word for the address of a client on a Unix socket
 

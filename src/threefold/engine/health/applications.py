@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Literal
 
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 
 @dataclass(frozen=True, slots=True)

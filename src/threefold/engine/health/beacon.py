@@ -34,9 +34,9 @@ from threefold.engine.health.commit_wait import (
 from threefold.engine.health.history import History
 from threefold.engine.health.line import LineReport
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring, outdated_key_file
+from threefold.kernel.crypto.keys import Keyring, outdated_key_file
+from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.parts import line_of, timeline_of
 from threefold.storage.stores.beacons import BeaconCopies, decode_copies, read_beacon, write_beacon

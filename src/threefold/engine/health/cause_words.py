@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.engine.health.causes import Event, Origin
-from threefold.kernel.finding import Phrase
-from threefold.kernel.words import together
+from threefold.kernel.output.finding import Phrase
+from threefold.kernel.output.words import together
 
 # Stored and published texts keep their terms, because other releases and the users' programs read them.
 _PLAIN: Final = (

@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
-from threefold.kernel.finding import Finding, Phrase, Severity
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.output.finding import Finding, Phrase, Severity
 
 ON_OWN_DISK: Final = " (Threefold's folder is on that disk too)"  # the cause is then that of the finding own-disk
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, Final
 
-from threefold.kernel.finding import Finding, Severity, gravest_first
-from threefold.kernel.finding_format import json_fields
+from threefold.kernel.output.finding import Finding, Severity, gravest_first
+from threefold.kernel.output.finding_format import json_fields
 
 OVERDUE: Final = "check-overdue"
 _MAX_PUBLISHED: Final = 10  # for each check: the beacon is written every two seconds

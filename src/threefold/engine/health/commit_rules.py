@@ -12,7 +12,7 @@ from enum import Enum
 from typing import Final
 
 from threefold.engine.health.active_site import APPLICATION_NAME
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 FILES_STANDBY: Final = "threefold_files"  # the default application_name of a files agent
 

@@ -25,8 +25,8 @@ from threefold.engine.health.commit_rules import (
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.manager_advice import NAMES, hint, standby_names
 from threefold.engine.health.primary_facts import Override
-from threefold.kernel.finding import Finding, Phrase, Severity
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.sql_text import identifier
 
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
 WAIT: Final = "commits wait: "  # the prefix of each text about blocked commits, also in earlier releases

@@ -12,9 +12,9 @@ from enum import StrEnum
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
 
@@ -71,7 +71,7 @@ class SetStatus:
     - ``store_seconds`` is the longest measured time from a recent change until it was stored.
     - ``accepted`` has the gaps that the settings accept. ``notes`` has advice, and why a lookup of rows has failed; a
       note changes no state.
-    - The next agent continues with ``missing_files`` and ``lookup_fails_since`` (row_findings.py).
+    - The next agent continues with ``missing_files`` and ``lookup_fails_since`` (rows/findings.py).
     """
 
     name: str

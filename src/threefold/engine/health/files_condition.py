@@ -19,9 +19,9 @@ from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, RestoreLeft, SetStatus
 from threefold.engine.health.line import Backlog, roughly
 from threefold.engine.health.protection import Assessment, Commits, Protection, state_of
-from threefold.kernel.finding import Finding, Phrase, Severity, gravest_first
 from threefold.kernel.majority import STORES
-from threefold.kernel.words import plural, size
+from threefold.kernel.output.finding import Finding, Phrase, Severity, gravest_first
+from threefold.kernel.output.words import plural, size
 
 # The problems despite which every file of a set is stored.
 _HARMLESS: Final = frozenset({FilesProblemKind.MASS_CHANGE})

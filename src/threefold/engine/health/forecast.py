@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.kernel.finding import Finding, Phrase, Severity
-from threefold.kernel.sql_text import identifier, literal
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.sql_text import identifier, literal
+from threefold.kernel.output.words import duration, size
 
 NOTICE: Final = timedelta(days=14)
 ROLE: Final = "role"

@@ -12,7 +12,7 @@ from threefold.engine.health.commit_wait import WAIT, Effect, effect_of, stalled
 from threefold.engine.health.files_condition import SetCondition
 from threefold.engine.health.line import FULL, Backlog, LineReport, remedy_for
 from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 
 def current_line(leader: LeaderSeen | None) -> LineReport:

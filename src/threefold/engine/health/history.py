@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from math import log
 from typing import Final
 
-from threefold.kernel.metrics import Histogram
+from threefold.kernel.output.metrics import Histogram
 
 STEP_S: Final = 120
 STEPS: Final = 90

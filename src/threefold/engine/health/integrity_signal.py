@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 
 POLL_S: Final = 900.0
 _MAX_LISTENERS: Final = 256

@@ -37,9 +37,9 @@ from threefold.engine.health.protection import (
     assess,
     state_of,
 )
-from threefold.kernel.finding import Finding, Phrase, Severity, gravest_first
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.finding import Finding, Phrase, Severity, gravest_first
+from threefold.kernel.output.words import exact_duration
 from threefold.postgres.host_choice import HostState, conflict
 
 _WAITING_S: Final = 2.0  # after a wait this long while another fault exists, commits are reported as waiting

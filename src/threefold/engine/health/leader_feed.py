@@ -14,9 +14,9 @@ from threefold.engine.health.beacon import WAKE_S, LeaderStatus, sequence
 from threefold.engine.health.checks import Results
 from threefold.engine.health.line_meter import LineMeter
 from threefold.engine.health.protection import LEADER_SILENT_S
-from threefold.kernel.finding import Finding
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.metrics import Histogram
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.metrics import Histogram
 from threefold.storage.stores.beacons import BeaconCopies
 
 

@@ -17,8 +17,8 @@ from threefold.engine.health.acceptance import accept_hint, accepts, is_accepted
 from threefold.engine.health.applications import Application, PresetFiles
 from threefold.engine.health.database_pattern import includes
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import plural
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import plural
 
 LEFT_OUT: Final = "left-out"  # the kind of their findings
 SET: Final = "set"

@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import plural, size
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import plural, size
 from threefold.storage.quorum.constants import STORES
 
 FULL: Final = "line-full"

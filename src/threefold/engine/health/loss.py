@@ -13,8 +13,8 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import plural
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import plural
 from threefold.storage.quorum.history import EarlierPart
 
 # Stored, so it never changes. It ends the reason, because earlier releases copy that text but reject a further field.

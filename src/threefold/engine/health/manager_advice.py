@@ -29,7 +29,7 @@ from threefold.engine.health.commit_rules import (
     wanted_standby_names,
 )
 from threefold.engine.health.manager import Manager, PatroniVersion, Tool, is_ours
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 NAMES: Final = "synchronous_standby_names"
 RELOAD: Final = "SELECT pg_reload_conf();"

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from threefold.engine.health.applications import Application
 from threefold.engine.health.manager import Manager
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 # Identifies a running postmaster: its start time in microseconds, whatever the session's time zone is.
 STARTED_SQL = "(extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000000)::int8::text"

@@ -17,7 +17,7 @@ from threefold.engine.health.commit_wait import WAIT, Effect, effect_of
 from threefold.engine.health.line import LineReport
 from threefold.engine.health.manager import Manager
 from threefold.engine.health.store_writes import STALE_S
-from threefold.kernel.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.storage.quorum.constants import QUORUM, STORES
 
 # A leader whose last report is older than this is silent. It reports every two seconds.

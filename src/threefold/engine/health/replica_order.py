@@ -13,7 +13,7 @@ from typing import Final
 
 from threefold.engine.health.database_needs import UNKNOWN_ORDER, read_needs
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres import hosts
 from threefold.postgres.host_choice import Host
 from threefold.postgres.sql import read_only_session

@@ -17,9 +17,9 @@ from typing import Any, Final, TypeVar
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.loss import Acceptance, Loss, LossCount, LostTable, marked
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import known_fields
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.driver import Driver

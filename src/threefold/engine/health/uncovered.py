@@ -20,8 +20,8 @@ from threefold.engine.health.applications import Application, PresetFiles, may_l
 from threefold.engine.health.database_pattern import EVERY_DATABASE, excluded_in_each, includes, is_pattern
 from threefold.engine.health.left_out import ADD_SET, DATABASE, FOLDER, Coverage, LeftOut, set_names
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.process.threads import in_own_thread
 
 _TIMEOUT_S: Final = 2.0
 

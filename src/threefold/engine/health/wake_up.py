@@ -14,11 +14,11 @@ import psutil
 
 from threefold.engine.health.beacon import WAKE_POLL_S, LeaderStatus, read_leader, read_leaders, sequence
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
-from threefold.kernel.machine_id import this_machine
+from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.majority import STORES
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore

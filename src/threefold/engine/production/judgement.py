@@ -19,8 +19,8 @@ from threefold.engine.production.standing import LogHead, Role, Server, Standing
 from threefold.engine.production.stored_chain import StoredChain
 from threefold.engine.production.succession import Chain
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.store import ObjectStore

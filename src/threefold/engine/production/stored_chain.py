@@ -15,8 +15,8 @@ from typing import Final
 
 from threefold.engine.production.succession import Chain, Succession, succession_from
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.stores.store import ObjectStore
 

@@ -12,10 +12,10 @@ from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.stored_chain import StoredChain
 from threefold.engine.production.succession import Chain
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.json_value import json_value
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat, known_fields, nonce_from
+from threefold.kernel.output.json_value import json_value
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore

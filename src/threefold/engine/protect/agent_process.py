@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from threefold.kernel.child_process import start_child_async
 from threefold.kernel.clock import Clock
-from threefold.kernel.file_lock import is_locked
+from threefold.kernel.disk.file_lock import is_locked
+from threefold.kernel.process.child_process import start_child_async
+from threefold.kernel.process.restart_policy import STABLE_S, restart_delay_s
 from threefold.kernel.report import Report
-from threefold.kernel.restart_policy import STABLE_S, restart_delay_s
 
 _POLL_S = 2.0
 _STOP_TIMEOUT_S = 15.0

@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report
-from threefold.kernel.tasks import cancel_and_wait
 
 StartTask = Callable[[], Coroutine[Any, Any, None]]
 

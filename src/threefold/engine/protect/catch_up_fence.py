@@ -22,9 +22,9 @@ from threefold.engine.health.active_site import ReadActiveSite
 from threefold.engine.protect.comparison import HeldBack
 from threefold.engine.protect.replica import Replica, check_history, check_system
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced, NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature, FeatureGate
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, segment_no, segment_start
 from threefold.postgres.wal.timeline import parse_history

@@ -28,9 +28,9 @@ from threefold.engine.protect.other_system import part_for_successor
 from threefold.engine.protect.spool_file import SpoolFile
 from threefold.engine.protect.spool_manager import SpoolManager
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.features import Feature, FeatureGate, allow_all
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import Identity, ReplicationLink, StreamEnd
 from threefold.postgres.replication.messages import WalData

@@ -11,8 +11,8 @@ from threefold.engine.protect.primary_watch import CommitLog
 from threefold.engine.protect.spool_manager import SpoolLocation
 from threefold.engine.protect.stream import Durability
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.features import FeatureGate, allow_all
-from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership

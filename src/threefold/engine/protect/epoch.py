@@ -20,7 +20,7 @@ from threefold.engine.protect.stream import Stream
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.memory import is_memory_short
+from threefold.kernel.machine.memory import is_memory_short
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver

@@ -22,7 +22,7 @@ from threefold.engine.protect.spool_manager import SpoolManager
 from threefold.engine.protect.stream import STATUS_PERIOD_S
 from threefold.engine.protect.voters import Voters, joining_store
 from threefold.kernel.errors import Fenced, ThreefoldError
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.trim import trim
 
 # The longest epoch. Segments can be pruned only before the first byte of the newest epoch (upkeep/reachability.py).

@@ -11,7 +11,7 @@ from threefold.engine.health import beacon
 from threefold.engine.health.store_writes import StoreWrites
 from threefold.engine.protect.deployment import Deployment
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.claim import claims_of_catch_ups
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.objects import Codec

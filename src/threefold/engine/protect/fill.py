@@ -19,9 +19,9 @@ from dataclasses import dataclass, replace
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.fill_documents import DocumentRule
 from threefold.engine.protect.fill_files import JOURNAL, slot_copy
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
-from threefold.kernel.memory import is_memory_short
+from threefold.kernel.machine.memory import is_memory_short
 from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.bundles import entries_in

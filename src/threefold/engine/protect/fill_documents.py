@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.document_procedures import Copies
 from threefold.storage.quorum.documents import open_document

@@ -13,8 +13,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
 from threefold.storage.files import object_keys
 from threefold.storage.files.journal_writer import fence

@@ -31,7 +31,7 @@ from threefold.engine.protect.voters import Voters
 from threefold.kernel.errors import BadInput
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.parts import part_of
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ABSENT, Unknown

@@ -34,8 +34,8 @@ from threefold.engine.protect.stream import Stream
 from threefold.engine.protect.wal_receiver import WalReceiver
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, Unavailable
-from threefold.kernel.start_order import start_turn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.start_order import start_turn
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size

@@ -13,10 +13,10 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import combinations
 
-from threefold.kernel import wrapped_keys
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from threefold.engine.protect.continuity import NewPart, other_system
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 

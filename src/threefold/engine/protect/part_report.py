@@ -7,8 +7,8 @@ from typing import Protocol
 
 from threefold.engine.protect.continuity import NewPart
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.stores.store import ObjectStore

@@ -14,11 +14,11 @@ from typing import Final
 
 from threefold.engine.protect.snapshot_process import run_at_low_priority, snapshot_is_running
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 

@@ -34,12 +34,12 @@ from threefold.engine.health.primary_facts import STARTED_SQL, Override
 from threefold.engine.health.wake_up import CHECK_SESSION, SESSIONS
 from threefold.engine.protect.settings_recorder import SettingsRecorder
 from threefold.kernel.clock import Clock
-from threefold.kernel.deadline import shut_down
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding
-from threefold.kernel.keys import Keyring
+from threefold.kernel.network.deadline import shut_down
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses

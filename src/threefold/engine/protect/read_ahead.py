@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.leader_change import prepare_resume

@@ -19,7 +19,7 @@ from threefold.engine.protect.primary_connector import RECONNECT_S
 from threefold.engine.protect.read_ahead import ReadAhead
 from threefold.engine.protect.site_poll import SitePoll
 from threefold.kernel.errors import Fenced, Refused, Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import read_store_statuses
 

@@ -17,8 +17,8 @@ from threefold.engine.snapshot.server_record import observe_configuration, with_
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
-from threefold.kernel.start_order import after_starts
 from threefold.postgres.hosts import primary_dsn
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.parts import timeline_of

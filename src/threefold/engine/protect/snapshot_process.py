@@ -11,8 +11,8 @@ from typing import Final
 
 import psutil
 
-from threefold.kernel.child_process import start_child_async
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.process.child_process import start_child_async
 from threefold.postgres.sql import read_only_session
 
 APPLICATION_NAME: Final = "threefold snapshot"

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from threefold.engine.protect.spool_file import MAX_FRAME_BYTES, SpoolFile
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
 from threefold.storage.quorum import degraded

@@ -37,8 +37,8 @@ from threefold.engine.protect.fill_documents import DocumentRule
 from threefold.engine.protect.fill_files import fence_sets
 from threefold.engine.protect.log_init import admit
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import put_announcement

@@ -31,7 +31,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.metrics import Histogram
+from threefold.kernel.output.metrics import Histogram
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.messages import Keepalive, WalData
 from threefold.postgres.replication.socket_watch import SocketWatch

@@ -19,7 +19,7 @@ from threefold.engine.protect.log_init import Log, admit
 from threefold.engine.protect.store_replacement import JoiningStore
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.start_order import after_starts
+from threefold.kernel.process.start_order import after_starts
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules, the_line
 from threefold.storage.quorum import object_keys

@@ -18,7 +18,7 @@ from threefold.engine.protect.other_system import part_for_successor
 from threefold.engine.protect.primary_connector import RECONNECT_S, PrimaryConnector
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.shutdown import unless_blocking_shutdown

@@ -51,10 +51,10 @@ from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.engine.recover.wal.timelines import restore_command
 from threefold.engine.recover.wal.wal_files import BackgroundWal, scan_log
 from threefold.engine.recover.wal.wal_scan import created_tablespaces
-from threefold.kernel.atomic_file import READABLE, replace_file
+from threefold.kernel.disk.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Damaged, NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.postgres.binaries import Binaries, account
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.files.choice import Moment

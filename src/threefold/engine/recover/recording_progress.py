@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 
 
 class RecordingProgress:

@@ -34,9 +34,9 @@ from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Account, Binaries, account
 from threefold.postgres.server.copied_sequences import MANUAL_REPAIR
 from threefold.postgres.server.process import Server

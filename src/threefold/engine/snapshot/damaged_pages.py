@@ -13,10 +13,10 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.postgres.replication.checksum_failures import FailedFile, RelationFile
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.beacons import read_beacon, write_beacon

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from itertools import takewhile
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import segment_no, segment_start
 from threefold.storage.quorum import object_keys

@@ -11,7 +11,7 @@ from math import inf
 from typing import Self
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.rate_limit import RateLimit
+from threefold.kernel.network.rate_limit import RateLimit
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules, the_line
 from threefold.storage.vault.uploads import Uploads

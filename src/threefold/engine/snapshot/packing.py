@@ -13,10 +13,10 @@ import google_crc32c
 
 from threefold.engine.snapshot.pace import Pace
 from threefold.engine.snapshot.tar import MemberEnd, MemberKind, TarMember
-from threefold.kernel.cores import compute_threads
 from threefold.kernel.errors import Damaged
-from threefold.kernel.malloc import return_free_pages
-from threefold.kernel.snapshot_memory import Buffers, buffers_within
+from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.malloc import return_free_pages
+from threefold.kernel.machine.snapshot_memory import Buffers, buffers_within
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES, Chunker, ChunkNamer

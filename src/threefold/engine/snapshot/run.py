@@ -2,7 +2,7 @@
 
 Nothing is written to the local disk. The tar streams are split into files and the files into chunks. Threads hash
 and compress the chunks. Chunks that the vault lacks are encrypted into packs, which are uploaded to all three stores
-while the next pack fills. kernel/snapshot_memory.py bounds the chunks in work and the packs in flight.
+while the next pack fills. kernel/machine/snapshot_memory.py bounds the chunks in work and the packs in flight.
 A slow store does not delay the snapshot (vault/uploads.py). pace.py limits its rate.
 
 Where it can, the server sends only the blocks that changed since an earlier snapshot (parent.py). The manifest
@@ -39,11 +39,11 @@ from threefold.engine.snapshot.tar import TarReader
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.machine.malloc import return_free_pages
+from threefold.kernel.machine.snapshot_memory import PACKS_IN_FLIGHT
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.malloc import return_free_pages
+from threefold.kernel.output.progress import Progress
 from threefold.kernel.postgres_versions import require_known
-from threefold.kernel.progress import Progress
-from threefold.kernel.snapshot_memory import PACKS_IN_FLIGHT
 from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted
 from threefold.postgres.replication.messages import (
     ArchiveData,

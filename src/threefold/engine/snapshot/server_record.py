@@ -15,7 +15,7 @@ from typing import Any, Final
 from threefold.engine.health.database_needs import read_needs
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink

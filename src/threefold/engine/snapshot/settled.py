@@ -8,8 +8,8 @@ from typing import Final
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader
 from threefold.engine.production.life import Postmaster, leads_for
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import Identity
 from threefold.storage.stores.store import ObjectStore

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.sql import read_only_session
 
 _INCLUDED_SINCE: Final = 16

@@ -13,7 +13,7 @@ from threefold.engine.source.identity import OTHER_SYSTEM, OTHER_SYSTEM_HINT
 from threefold.engine.source.maintenance import problem_hint
 from threefold.engine.source.observation import CopyFacts
 from threefold.kernel.errors import Refused
-from threefold.kernel.finding import Finding, Severity, gravest_first
+from threefold.kernel.output.finding import Finding, Severity, gravest_first
 
 WITHOUT_STORES: Final = Finding(
     "source",

@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from hashlib import sha256
 from typing import Final, Literal
 
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 STATE_SCHEMA: Final = "threefold_source"
 _MAX_STEM_BYTES: Final = 36  # a name of PostgreSQL has at most 63

@@ -19,7 +19,7 @@ from threefold.engine.source.state import CopyState
 from threefold.engine.source.subscription import Subscription, drop_slot, refuse_if_synchronous
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 _LOCK_CLASS: Final = 0x33666F6C
 LOCALE_HINT: Final = "install the source's locale on the host of the copy, and restart its PostgreSQL"

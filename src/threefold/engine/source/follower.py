@@ -34,7 +34,7 @@ from threefold.engine.source.stream import StreamKeeper
 from threefold.engine.source.subscription import Subscription
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.kernel.report import Level, Report
 
 _RETRY_S: Final = 2.0

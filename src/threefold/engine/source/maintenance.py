@@ -14,7 +14,7 @@ from threefold.engine.source.schema.sync import SchemaFailure, SchemaSync
 from threefold.engine.source.stream import StreamKeeper
 from threefold.engine.source.subscription import Subscription, catch_up, drop_slot
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 _UNSETTLED_PAUSE_S: Final = 0.5
 

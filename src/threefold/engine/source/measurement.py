@@ -12,7 +12,7 @@ from threefold.engine.source.databases import CopyDatabases
 from threefold.engine.source.observation import CopyFacts, publish_complete_at, read_copy, read_source
 from threefold.engine.source.session import Session
 from threefold.kernel.clock import Clock
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.metrics import Metric, Sample
 
 UP = Metric("threefold_source_up", "1 if the copy is measured to be complete, and follows the source within max_lag.")
 LAG = Metric("threefold_source_lag_seconds", "The age of the source's oldest commit that the stores may lack.")

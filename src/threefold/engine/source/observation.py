@@ -19,8 +19,8 @@ from threefold.engine.source.state import CopyState, TrackedTable
 from threefold.engine.source.subscription import Subscription, slot_status
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.sql_text import literal
 
 # The follower publishes its measurement as the name of its session, because a write would cost requests to the stores.
 _COMPLETE_AT: Final = f"{APPLICATION}: complete at "

@@ -15,9 +15,9 @@ from threefold.engine.source.session import on_copy, on_source
 from threefold.engine.source.subscription import drop_slot, refuse_if_synchronous, slot_status, slots_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Unavailable
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.report import discard_event
-from threefold.kernel.sql_text import identifier
 
 _ATTEMPTS: Final = 3
 _RELEASE_POLLS: Final = 20

@@ -20,8 +20,8 @@ from threefold.engine.source.session import Session, on_copy, on_source
 from threefold.engine.source.subscription import slots_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.sql_text import identifier
 
 _MIN_MAJOR: Final = 15
 _MAX_NAMED: Final = 20

@@ -24,8 +24,8 @@ from threefold.engine.source.state import CopyState
 from threefold.engine.source.subscription import catch_up
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Refused
-from threefold.kernel.finding import Severity
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.finding import Severity
+from threefold.kernel.output.sql_text import identifier
 
 _OBSERVE_TIMEOUT_S: Final = 30.0
 _PING_TIMEOUT_S: Final = 5

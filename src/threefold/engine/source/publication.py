@@ -12,9 +12,9 @@ from threefold.engine.source import catalog
 from threefold.engine.source.catalog import Table
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.session import Session
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.sql_text import identifier, literal
 from threefold.kernel.report import Report
-from threefold.kernel.sql_text import identifier, literal
 
 
 def wants(table: Table, config: SourceConfig) -> bool:

@@ -25,9 +25,9 @@ from threefold.engine.source.session import Session, on_copy, on_source
 from threefold.engine.source.subscription import refuse_if_synchronous
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.sql_text import literal
 from threefold.kernel.report import discard_event
-from threefold.kernel.sql_text import literal
 
 _DATABASE: Final = "template1"
 _MAX_NAMED: Final = 10

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.session import Session
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 _SEQUENCES: Final = """
 SELECT c.oid, c.oid::regclass::text AS name, seqincrement AS step, seqmin AS low, seqmax AS high, seqcycle AS cycles,

@@ -13,11 +13,11 @@ import psycopg
 from psycopg.rows import namedtuple_row
 
 from threefold.engine.source.config import SourceConfig
-from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.network.deadline import shut_down
+from threefold.kernel.output.sql_text import literal
+from threefold.kernel.output.words import first_line
 from threefold.kernel.postgres_versions import MAJORS, require_known
-from threefold.kernel.sql_text import literal
-from threefold.kernel.words import first_line
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import has_several, sole_primary_dsn
 from threefold.postgres.pooler import is_pooled

@@ -15,7 +15,7 @@ from psycopg.errors import Diagnostic
 from threefold.engine.source.identity import SourceIdentity
 from threefold.engine.source.session import Session
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 # The reasons for which a table is pending: its rows may differ from those of the source.
 NOT_LOADED: Final = "not loaded"

@@ -30,7 +30,7 @@ from threefold.engine.source.session import Session, on_source
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 from threefold.postgres.conninfo import checked_conninfo
 
 _POLL_S: Final = 0.05

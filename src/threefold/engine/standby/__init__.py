@@ -19,7 +19,8 @@ The package `failover` decides about it: `failover/agent.py` and `failover/site_
 `sequences.py` repairs the sequences that the replay has left wrong.
 
 `files_copy.py` keeps the standby's copy of the application's files, in the place that `files_place.py` describes, and
-removes surplus files with `files/sweep.py`. In a switch, `failover/switching/site_files.py` completes these copies.
+removes surplus files with `files/restoring/sweep.py`. In a switch, `failover/switching/site_files.py` completes these
+copies.
 
 `replica.py` is apart from all this: it creates a replica from the stores for Patroni, which then runs it.
 """

@@ -34,10 +34,10 @@ from threefold.engine.standby.machine_fit import first_needs
 from threefold.engine.standby.settings import max_ahead_bytes, standby_overrides
 from threefold.engine.standby.tablespaces import delete_unused, folders_for
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control
 from threefold.postgres.server.folders import set_writable

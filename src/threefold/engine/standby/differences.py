@@ -19,8 +19,8 @@ from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.recover.settings.machine import inspect_machine, usable_for_sockets
 from threefold.engine.standby.folder import has_own_rules, update_marker
-from threefold.kernel.progress import NoProgress, Progress
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.progress import NoProgress, Progress
+from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.process import Server
 
 SOCKETS: Final = "unix_socket_directories"

@@ -30,9 +30,9 @@ from threefold.engine.recover.wal.pg_wal import (
 from threefold.engine.standby.settings import first_difference, whole_until
 from threefold.engine.standby.tablespaces import with_forms
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Damaged, Refused, Unavailable
-from threefold.kernel.folders import sync_folder
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
 from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, segment_name, segment_no, segment_start

@@ -19,14 +19,13 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.doubts import gap_notes
-from threefold.engine.files.folder import followed_folders
-from threefold.engine.files.in_place import stored_as_folders
-from threefold.engine.files.later_record import remove_record
-from threefold.engine.files.restore import Existing, Restored, lack_of_room, restore_files, sync_files
-from threefold.engine.files.restore_result import unstored_lines
-from threefold.engine.files.restore_room import free_bytes
-from threefold.engine.files.sweep import (
+from threefold.engine.files.later.record import remove_record
+from threefold.engine.files.restoring.doubts import gap_notes
+from threefold.engine.files.restoring.in_place import stored_as_folders
+from threefold.engine.files.restoring.restore import Existing, Restored, lack_of_room, restore_files, sync_files
+from threefold.engine.files.restoring.result import unstored_lines
+from threefold.engine.files.restoring.room import free_bytes
+from threefold.engine.files.restoring.sweep import (
     ENTRIES_AT_ONCE,
     Entry,
     entries_at,
@@ -34,14 +33,15 @@ from threefold.engine.files.sweep import (
     find_surplus,
     remove_surplus,
 )
-from threefold.engine.files.tree import with_parents
+from threefold.engine.files.restoring.tree import with_parents
+from threefold.engine.files.sources.folder import followed_folders
 from threefold.engine.recover.folder.destination import disk_errors, existing_parent, write_durably
 from threefold.engine.standby.files_place import CopyPlace, admit_application, is_open_to_all, link_targets, marker_of
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
-from threefold.kernel.folders import sync_folder
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.output.progress import NoProgress, Progress
+from threefold.kernel.output.words import plural
 from threefold.kernel.report import Report
-from threefold.kernel.words import plural
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Lineage, Moment, Why, as_tree
 from threefold.storage.files.set_stores import SetStores

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from threefold.engine.files.sweep import (
+from threefold.engine.files.restoring.sweep import (
     Excluded,
 )
 from threefold.kernel.errors import ThreefoldError

@@ -30,7 +30,7 @@ from threefold.engine.standby import sequences
 from threefold.engine.standby.folder import update_marker
 from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.postgres.conninfo import database_name
 from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord, from_json, to_json

@@ -13,9 +13,9 @@ import psycopg
 
 from threefold.engine.standby.settings import age
 from threefold.kernel.clock import Clock
-from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.network.deadline import deadline
 from threefold.postgres import maintenance
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text

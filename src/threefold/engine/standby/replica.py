@@ -32,7 +32,7 @@ from threefold.engine.standby.copy import CopyDeps
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import MissingFile
 from threefold.postgres.wal.layout import PAGE_BYTES, segment_no, segment_start

@@ -27,7 +27,7 @@ from threefold.engine.standby.upstream import own_conninfo, primary_conninfo
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control, read_limits
 from threefold.postgres.server.folders import set_writable

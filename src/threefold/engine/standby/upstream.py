@@ -12,7 +12,7 @@ from pathlib import Path
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.engine.recover.conf_files.settings_files import own_rules
-from threefold.kernel.atomic_file import Owner, replace_file
+from threefold.kernel.disk.atomic_file import Owner, replace_file
 from threefold.postgres.binaries import Account
 from threefold.postgres.conninfo import checked_conninfo
 

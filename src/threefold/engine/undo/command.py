@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from threefold.engine.undo.results import RestoreRequest, UndoRequest
-from threefold.kernel.time_text import iso
+from threefold.kernel.parsing.time_text import iso
 
 
 def command_words(request: UndoRequest | RestoreRequest) -> list[str]:

@@ -16,7 +16,7 @@ from threefold.engine.undo.row_pairs import RowPairs, address, parse_tid, split_
 from threefold.engine.undo.session import Session
 from threefold.engine.undo.tables import ForeignKey, Heap, Table
 from threefold.kernel.errors import Refused
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 
 WHOLE_RECOVERY_HINT: Final = "recover a copy with `threefold recover --to TIME`, and take the values from there"
 _NULL: Final = b"\\N"

@@ -10,7 +10,7 @@ from threefold.engine.undo.names import parse_key
 from threefold.engine.undo.session import Session, error_text
 from threefold.engine.undo.tables import Table
 from threefold.kernel.errors import BadInput
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 
 def key_values(table: Table, typed: str) -> str:

@@ -20,7 +20,7 @@ from threefold.engine.undo.session import Session
 from threefold.engine.undo.summary import summary_of_counts
 from threefold.engine.undo.tables import Catalog, Heap, Table
 from threefold.kernel.errors import BadInput, NotFound, Refused
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 
 _LIST_HINT: Final = "`threefold records changes` lists the transactions"
 _LOG_ATTEMPTS: Final = 4  # an asynchronous commit reaches the stores a moment later

@@ -6,8 +6,8 @@ import re
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final
 
-from threefold.kernel import time_text
 from threefold.kernel.errors import BadInput
+from threefold.kernel.parsing import time_text
 
 _UNITS: Final = {
     "seconds": "s|secs?|seconds?",

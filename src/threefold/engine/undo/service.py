@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final, TypeVar
 
-from threefold.engine.files.referenced_set import ReferencedSet
+from threefold.engine.files.rows.referenced_set import ReferencedSet
 from threefold.engine.undo import live_view
 from threefold.engine.undo.audit_trail import AuditTrail, audit_marks, undo_action
 from threefold.engine.undo.catalog import read_catalog
@@ -46,8 +46,8 @@ from threefold.engine.undo.write.preparation import Scope
 from threefold.engine.undo.write.rights import check_rights
 from threefold.engine.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
 from threefold.kernel.errors import BadInput, NotFound, Refused
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso
 
 T = TypeVar("T")
 

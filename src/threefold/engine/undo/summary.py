@@ -9,7 +9,7 @@ from typing import Final
 from threefold.engine.undo.order import reachable
 from threefold.engine.undo.results import TableCounts, TableReport
 from threefold.engine.undo.tables import Catalog, Table
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 
 _NAMED_TABLES: Final = 3
 _PLURAL_NOUN: Final = re.compile(r"[A-Za-z_]+[^\Wsui_]s")  # "customers" and "order_items", but not "status"

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from threefold.engine.undo.names import choose_table
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 INTEGERS: Final = frozenset({"pg_catalog.int2", "pg_catalog.int4", "pg_catalog.int8"})
 TEXTS: Final = frozenset({"pg_catalog.text", 'pg_catalog."varchar"'})

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.http_client import NoAnswer, Request, Response, send
+from threefold.kernel.network.http_client import NoAnswer, Request, Response, send
 from threefold.operations.calls.connector import Destination, Routing, State, other_centre
 from threefold.operations.calls.switch_record import CallRecord, Centre
 

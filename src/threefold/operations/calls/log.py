@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel import secret_file
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.operations.calls.switch_record import BEGUN, ENDED, CallRecord, decode, encode, one_for_each_switch

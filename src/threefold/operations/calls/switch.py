@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
-from threefold.kernel.http_client import NoAnswer
+from threefold.kernel.network.http_client import NoAnswer
 from threefold.operations.calls import switch_record as records
 from threefold.operations.calls.connector import Connector, Routing
 from threefold.operations.calls.log import CallLog

@@ -9,8 +9,8 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import NoAnswer, Request, send
-from threefold.kernel.webhook import webhook_headers
+from threefold.kernel.network.http_client import NoAnswer, Request, send
+from threefold.kernel.protocols.webhook import webhook_headers
 from threefold.operations.calls.switch_record import CallRecord, Centre, id_hash
 
 _HINT: Final = "check the receiver and [calls] webhook, then switch again"

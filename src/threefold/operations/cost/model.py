@@ -22,8 +22,8 @@ from itertools import pairwise, product
 from typing import Final
 
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.machine.snapshot_memory import USUAL_PACK_BYTES
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.snapshot_memory import USUAL_PACK_BYTES
 from threefold.operations.cost.measurements import YEAR_S, Flow, Growth, Measurements, Setup
 from threefold.operations.cost.prices import OWN, Prices, Provider
 from threefold.operations.cost.projection import traffic_under

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from itertools import combinations
 from typing import Final
 
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
 from threefold.operations.cost.measurements import Measurements
 from threefold.operations.cost.model import Assumptions, Costs, ProtectionPlan, costs, recovery_bytes
 from threefold.operations.cost.prices import Prices, Provider

@@ -11,9 +11,9 @@ from datetime import date
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.loopback import is_private
-from threefold.kernel.text_file import plain_blanks
-from threefold.kernel.toml_text import parse_toml
+from threefold.kernel.network.loopback import is_private
+from threefold.kernel.parsing.text_file import plain_blanks
+from threefold.kernel.parsing.toml_text import parse_toml
 
 OWN: Final = "own"
 _SCHEMES: Final = {"s3": "aws-s3", "gs": "gcs", "az": "azure"}

@@ -14,8 +14,8 @@ from dataclasses import asdict, dataclass, field, fields
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.storage.kinds import kind_of
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.traffic import Traffic

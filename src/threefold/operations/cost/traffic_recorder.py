@@ -17,8 +17,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import nonce_from
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.operations.cost.traffic import (
     FILES,
     PREFIX,

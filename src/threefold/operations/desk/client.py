@@ -1,4 +1,4 @@
-"""Sends a site's requests to its emergency desk (kernel/desk_protocol.py)."""
+"""Sends a site's requests to its emergency desk (kernel/protocols/desk_protocol.py)."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from threefold.kernel import desk_protocol, http_client
-from threefold.kernel.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.network import http_client
+from threefold.kernel.protocols import desk_protocol
+from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
 
 _TIMEOUT_S: Final = 10.0
 _FEED_TIMEOUT_S: Final = 1800.0

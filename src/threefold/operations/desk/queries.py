@@ -9,7 +9,7 @@ from typing import Final
 from threefold.engine.health.applications import Preset, PresetQuery
 from threefold.engine.health.recognition import application_in
 from threefold.kernel.errors import BadInput
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.sql import SqlLink, read_only_session
 
 SESSION: Final = "desk feed by threefold"  # a name that begins with ours would wake an idle leader

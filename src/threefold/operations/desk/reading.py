@@ -18,9 +18,9 @@ import psycopg
 from psycopg import pq
 from psycopg.rows import dict_row
 
-from threefold.kernel.desk_protocol import MAX_FEED_BYTES, MAX_ROWS
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.words import first_line, size
+from threefold.kernel.output.words import first_line, size
+from threefold.kernel.protocols.desk_protocol import MAX_FEED_BYTES, MAX_ROWS
 from threefold.operations.desk import rows
 from threefold.operations.desk.queries import SESSION, Queries
 from threefold.operations.desk.rows import Record, wrong_query

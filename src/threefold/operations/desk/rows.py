@@ -13,9 +13,9 @@ from datetime import date, timedelta
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Any, Final
 
-from threefold.kernel.desk_protocol import ORDER_DAYS
 from threefold.kernel.errors import BadInput
-from threefold.kernel.text_file import plain_blanks
+from threefold.kernel.parsing.text_file import plain_blanks
+from threefold.kernel.protocols.desk_protocol import ORDER_DAYS
 
 Record = dict[str, Any]
 

@@ -17,8 +17,8 @@ import psycopg
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Fault, NoAnswer, Reading, Request, send
-from threefold.kernel.words import first_line
+from threefold.kernel.network.http_client import Fault, NoAnswer, Reading, Request, send
+from threefold.kernel.output.words import first_line
 from threefold.operations.drill.commands import running
 from threefold.operations.drill.copy import Connection, Copy, Login, rows_of
 from threefold.operations.drill.file_access import FileAccess

@@ -15,8 +15,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.child_process import start_child
 from threefold.kernel.clock import Clock
+from threefold.kernel.process.child_process import start_child
 from threefold.operations.drill.workspace import MARK, Workspace
 
 _WATCHDOG: Final = "trap '' HUP INT TERM TTIN TTOU; read _; kill -9 0"

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.kernel.words import size
+from threefold.kernel.output.words import size
 from threefold.operations.cost.prices import Prices, Provider, guess_note
 from threefold.operations.drill.result import Cost, Estimate, StoreUse, Timing
 from threefold.operations.recovery_time.words import about, rates_sentences

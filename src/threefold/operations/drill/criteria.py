@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
 from threefold.operations.drill.result import Criteria, Deviation, DrillResult, Objective, Participant
 
 CRITERIA: Final = {  # and the step that checks each

@@ -22,9 +22,9 @@ from threefold.engine.health.wake_up import current_leader
 from threefold.engine.recover.folder.running_mark import is_present, watching
 from threefold.engine.recover.point.protected_server import FRESH
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore
 
 _POLL_S: Final = 0.5

@@ -12,15 +12,15 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files.doubts import gap_notes
-from threefold.engine.files.holes import FileNamer, space_of
-from threefold.engine.files.referenced_set import ReferencedSet
-from threefold.engine.files.references import Findings, Folder, check_references
-from threefold.engine.files.restore import restore_files
-from threefold.engine.files.row_databases import has_tables
+from threefold.engine.files.restoring.doubts import gap_notes
+from threefold.engine.files.restoring.restore import restore_files
+from threefold.engine.files.rows.databases import has_tables
+from threefold.engine.files.rows.referenced_set import ReferencedSet
+from threefold.engine.files.rows.references import Findings, Folder, check_references
+from threefold.engine.files.sources.holes import FileNamer, space_of
 from threefold.engine.health.database_pattern import is_pattern, prefix_of
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.words import plural, size
+from threefold.kernel.output.words import plural, size
 from threefold.operations.drill.copy import Copy
 from threefold.operations.drill.costs import FileLoad
 from threefold.operations.drill.result import Check, FileSetResult

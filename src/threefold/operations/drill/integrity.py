@@ -14,8 +14,8 @@ import psycopg
 
 from threefold.engine.recover.verification.database_check import run_amcheck
 from threefold.kernel.errors import Damaged
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import first_line
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import first_line
 from threefold.operations.drill.copy import Connection, Copy, rows_of
 from threefold.operations.drill.result import Check, ForeignKeyResult, Integrity, TableResult
 

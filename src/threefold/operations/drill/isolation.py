@@ -20,8 +20,8 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.engine.recover.settings.isolation import OutboundConnection
 from threefold.kernel.errors import NotFound
-from threefold.kernel.sql_text import literal
-from threefold.kernel.words import first_line
+from threefold.kernel.output.sql_text import literal
+from threefold.kernel.output.words import first_line
 from threefold.operations.drill.copy import PORT, Connection, Copy, rows_of
 from threefold.operations.drill.result import Check, Isolation
 from threefold.operations.drill.sandbox import Sandbox

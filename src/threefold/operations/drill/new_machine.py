@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.engine.recover.settings.local_settings import PRELOADS
 from threefold.kernel.errors import NotFound
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 from threefold.operations.drill.copy import Copy
 from threefold.operations.drill.integrity import some
 from threefold.operations.drill.result import Check

@@ -16,10 +16,10 @@ from threefold.engine.recover.plan.replay_plan import choose
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.settings.recorded_settings import record_at
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import NoProgress
-from threefold.kernel.words import size
+from threefold.kernel.output.progress import NoProgress
+from threefold.kernel.output.words import size
 from threefold.operations.cost.measurements import bandwidth
 from threefold.operations.cost.traffic_recorder import read_record
 from threefold.operations.drill.costs import FileLoad, Tariff, Workload, estimate

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal
 
-from threefold.kernel.words import plural, size
+from threefold.kernel.output.words import plural, size
 from threefold.operations.recovery_time.estimate import Rates, Sizes, Times
 
 Outcome = Literal["passed", "failed", "stopped"]  # stopped: it gave way to a real disaster

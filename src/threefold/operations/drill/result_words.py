@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.output.words import duration, plural, size
 from threefold.operations.drill.reports.wording import money
 from threefold.operations.drill.result import DrillResult, Estimate, Step
 from threefold.operations.drill.timing import comparison

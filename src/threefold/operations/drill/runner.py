@@ -11,9 +11,9 @@ from typing import Any
 import psycopg
 
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.progress import Progress
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.words import first_line
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import first_line
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.drill.costs import cost_of
 from threefold.operations.drill.criteria import concluded
 from threefold.operations.drill.preparation import ROOM_HINT, NoRoom, until_disk_is_low

@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from threefold.engine.files.referenced_set import ReferencedSet
+from threefold.engine.files.rows.referenced_set import ReferencedSet
 from threefold.engine.source.promotion import Promotion
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.operations.drill.application import ApplicationCheck
 from threefold.operations.drill.copy import Copy
 from threefold.operations.drill.costs import Tariff

@@ -8,7 +8,7 @@ from hashlib import sha256
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.operations.drill.result import Check, Step, StepOutcome
 
 TITLES: Final = {

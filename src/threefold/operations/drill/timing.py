@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.operations.drill.result import DrillResult, Timing
 from threefold.operations.recovery_time.estimate import Sizes, measured_times, rates_after
 from threefold.operations.recovery_time.words import about

@@ -1,5 +1,5 @@
 """Finds out what lost objects mean for a recovery, and records that in the stores (engine/health/integrity.py).
 
-`review.py` runs after a scrub, a verification and a snapshot. It uses `database.py`, and engine/files/lost_content.py
-for the files. `findings.py` turns the record into findings.
+`review.py` runs after a scrub, a verification and a snapshot. It uses `database.py`, and
+engine/files/restoring/lost_content.py for the files. `findings.py` turns the record into findings.
 """

@@ -12,8 +12,8 @@ from threefold.engine.health.integrity import INTACT, Damage, Gone
 from threefold.engine.recover.plan.replay_plan import usable_snapshots
 from threefold.engine.snapshot.needed_log import segments_between
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
-from threefold.kernel.time_text import iso
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
+from threefold.kernel.parsing.time_text import iso
 from threefold.storage.quorum.object_keys import FORMAT, WAL
 from threefold.storage.quorum.recovery_reader import Extent, read_extent
 from threefold.storage.quorum.slot_view import Keep

@@ -8,7 +8,7 @@ from typing import Final
 from threefold.engine.health.integrity import DATABASE, FILES, INTACT, OTHER, RUN, STORE, Damage
 from threefold.engine.recover.verification.findings import store_of
 from threefold.engine.recover.verification.verify import VerifyReport
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold.operations.integrity.review import Evidence
 from threefold.operations.upkeep.scrub import ScrubReport
 from threefold.storage.quorum.object_keys import EPOCHS, LOG, WAL

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator
 from datetime import datetime
 
 from threefold.engine.health.integrity import DATABASE, FILES, OTHER, RUN, STORE, Damage, Gone, Integrity
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import moment
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import moment
 
 
 def integrity_findings(record: Integrity, sets: Collection[str], stores: Collection[str]) -> list[Finding]:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from threefold.engine.files.lost_content import assess_set
+from threefold.engine.files.restoring.lost_content import assess_set
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.integrity import (
     DATABASE,

@@ -10,8 +10,8 @@ from typing import Final
 
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.http_client import timed_out
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.network.http_client import timed_out
+from threefold.kernel.process.threads import in_own_thread
 from threefold.operations.monitoring.messages import Message, mass_change_message
 
 # Blocks until the receiver has accepted the message. Raises ThreefoldError, without a secret in its text.

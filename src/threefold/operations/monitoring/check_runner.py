@@ -16,8 +16,8 @@ from threefold.engine.health.checks import OVERDUE, Check, Results, is_within, u
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.start_order import after_starts
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.process.start_order import after_starts
 
 _TURN_S: Final = 1.0
 _TIMEOUT_S: Final = 60.0

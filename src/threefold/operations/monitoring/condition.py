@@ -16,7 +16,7 @@ from threefold.engine.health.protection import (
     LeaderSeen,
     StoreSeen,
 )
-from threefold.kernel.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Phrase, Severity
 
 _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
 

@@ -19,7 +19,7 @@ from typing import Final
 from urllib.parse import parse_qs
 
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.report import Report
 from threefold.kernel.version import version
 from threefold.operations.monitoring.address import MetricsAddress, listen_on_first, parse_address

@@ -14,7 +14,7 @@ from typing import Final
 from threefold.engine.health.cause_words import plain
 from threefold.engine.health.causes import Event, events_of, interrupts, is_full_disk, subject_of
 from threefold.engine.health.judgement import Setup
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring import event_words
 from threefold.operations.monitoring.event_words import CAUSE, Account
 from threefold.operations.monitoring.fault_log import EVENT, FaultEntry, FaultLog, Stage, Telling

@@ -10,8 +10,8 @@ from typing import Final
 from threefold.engine.health.cause_words import plain, what_happened, with_one_restart
 from threefold.engine.health.causes import ON_OWN_DISK, Event, Origin, is_full_disk, is_symptom
 from threefold.engine.health.judgement import Setup
-from threefold.kernel.finding import Finding, Phrase, Severity
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.words import exact_duration
 from threefold.operations.monitoring.guard_faults import UNLIMITED
 
 CAUSE: Final = "cause:"  # the prefix of a point that names a cause

@@ -9,8 +9,8 @@ from importlib import import_module
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final
 
-from threefold.kernel.metrics import BUCKETS_S, Histogram, Metric, Sample
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.output.metrics import BUCKETS_S, Histogram, Metric, Sample
+from threefold.kernel.process.threads import in_own_thread
 
 if TYPE_CHECKING:
     import prometheus_client

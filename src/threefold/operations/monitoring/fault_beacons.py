@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 import psutil
 
-from threefold.kernel.machine_id import this_machine
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.operations.monitoring.fault_log import FaultEntry, entry_from
 from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.storage.stores.beacons import read_beacon, write_beacon

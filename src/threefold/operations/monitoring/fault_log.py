@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final, Literal
 
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 EVENT: Final = "event/"  # the prefix of the entries about events (event_rules.py)
 _MAX_SKEW_S: Final = 900.0

@@ -8,7 +8,7 @@ from math import inf
 from typing import Final
 
 from threefold.engine.health.causes import interrupts
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 
 OUTAGE: Final = "protection"  # the subject of the outage, and the fault in its messages
 _MAX_LAG_S: Final = 60.0  # a fault is noticed within this time; an older last write is that of an idle system

@@ -16,8 +16,8 @@ from threefold.engine.health.commit_wait import PrimaryState
 from threefold.engine.health.judgement import Setup, missing_guard
 from threefold.engine.health.protection import Commits
 from threefold.engine.snapshot.damaged_pages import KnownDamage
-from threefold.kernel.finding import Finding, Phrase, Severity
-from threefold.kernel.words import duration, exact_duration
+from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.words import duration, exact_duration
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring.condition import Condition
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE

@@ -19,9 +19,9 @@ from threefold.engine.health.files_condition import (
 )
 from threefold.engine.health.protection import Commits
 from threefold.kernel.clock import Clock
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.metrics import Metric, Sample
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.metrics import Metric, Sample
+from threefold.kernel.output.words import exact_duration
 from threefold.operations.monitoring.slow_facts import Cached
 from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.recovery_time.outlook import StoredFiles, stored_files

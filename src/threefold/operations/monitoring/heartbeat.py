@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.http_client import Request, send
+from threefold.kernel.network.http_client import Request, send
 from threefold.kernel.report import Report
 
 INTERVAL_S: Final = (2.0, 30.0)  # [alerts] delay, within these limits

@@ -13,7 +13,7 @@ from threefold.engine.health.integrity import Integrity, read_integrity
 from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults
 from threefold.operations.monitoring.slow_facts import Cached, SlowFacts

@@ -21,10 +21,10 @@ from typing import Final
 from threefold.engine.guard.folder import GuardFolder, hand_over
 from threefold.engine.health.checks import from_record
 from threefold.kernel.clock import Clock
-from threefold.kernel.file_lock import opened, try_lock
-from threefold.kernel.finding import Finding
-from threefold.kernel.finding_format import json_fields
-from threefold.kernel.spare_files import overwrite
+from threefold.kernel.disk.file_lock import opened, try_lock
+from threefold.kernel.disk.spare_files import overwrite
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.finding_format import json_fields
 from threefold.operations.monitoring.fault_log import FaultEntry, FaultLog, entry_from
 
 _RESERVED_BYTES: Final = 65536

@@ -12,8 +12,8 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.loss import Loss, LossState, amount, describe, period, places, remedy
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.report import Report
 from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.storage.quorum.history import EarlierPart

@@ -15,9 +15,9 @@ from functools import partial
 from pathlib import Path
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.mail_login import rejection, with_hint, xoauth2
-from threefold.kernel.oauth import Tokens
-from threefold.kernel.tls import client_context
+from threefold.kernel.network.tls import client_context
+from threefold.kernel.protocols.mail_login import rejection, with_hint, xoauth2
+from threefold.kernel.protocols.oauth import Tokens
 from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.operations.monitoring.messages import Message
 

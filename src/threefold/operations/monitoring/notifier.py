@@ -19,8 +19,8 @@ from typing import Final
 
 from threefold.engine.health.causes import interrupts
 from threefold.kernel.clock import Clock
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.hints import Shell, as_typed
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.hints import Shell, as_typed
 from threefold.kernel.report import Report
 from threefold.operations.monitoring.channels import Channel, deliver
 from threefold.operations.monitoring.event_rules import EventRules, Step, View

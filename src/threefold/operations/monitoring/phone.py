@@ -11,10 +11,10 @@ import subprocess
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Request, timed_out, try_connection
-from threefold.kernel.phone_address import PhoneAddress
+from threefold.kernel.network.http_client import Request, timed_out, try_connection
+from threefold.kernel.process.child_process import python_command, start_child
+from threefold.kernel.protocols.phone_address import PhoneAddress
 from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.operations.monitoring.messages import Message
 

@@ -23,7 +23,7 @@ from apprise.plugins.gotify import NotifyGotify
 from apprise.plugins.ntfy import NotifyNtfy
 from apprise.plugins.telegram import NotifyTelegram
 
-from threefold.kernel.phone_address import PhoneAddress
+from threefold.kernel.protocols.phone_address import PhoneAddress
 
 _TIMEOUT_S: Final = 10
 _PRIORITIES: Final = {"urgent": "emergency", "normal": "normal", "quiet": "moderate"}
@@ -66,7 +66,7 @@ def _send(address: PhoneAddress, title: str, text: str, urgency: str) -> bool:
 
 
 def _follow_our_rules() -> None:
-    """Make `requests` trust the system's certificates and read no login, as kernel/http_client.py does."""
+    """Make `requests` trust the system's certificates and read no login, as kernel/network/http_client.py does."""
     trusted = ssl.get_default_verify_paths()
     os.environ["REQUESTS_CA_BUNDLE"] = trusted.cafile or trusted.capath or ""
     os.environ["NETRC"] = os.devnull

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.postgres.sql import read_only_session
 

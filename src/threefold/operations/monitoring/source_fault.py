@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 if TYPE_CHECKING:  # loaded only with [source]
     from threefold.engine.source.assessment import CopyCondition

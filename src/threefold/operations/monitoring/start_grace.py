@@ -9,7 +9,7 @@ from typing import Final
 
 from threefold.engine.health.causes import Origin, events_of
 from threefold.engine.health.protection import Assessment
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 
 _UNFINISHED: Final = re.compile(r"protection|guard-absent|files-agent/.*|files/.*/not-awaited")
 _SET_UP_DELAY_S: Final = 30.0

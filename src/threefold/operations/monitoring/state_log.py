@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from threefold.engine.health.cause_words import what_happened
 from threefold.engine.health.causes import events_of
-from threefold.kernel import state_events
+from threefold.kernel.output import state_events
 from threefold.kernel.report import Report
 from threefold.operations.monitoring.condition import Condition
 

@@ -8,7 +8,7 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.line import LineReport
 from threefold.engine.health.protection import Protection
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.slow_facts import SlowFacts
 from threefold.operations.monitoring.store_access import StoreAccess

@@ -24,10 +24,10 @@ from threefold.engine.health.wake_up import may_wake, request_wake_up
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.metrics import Sample
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.metrics import Sample
+from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
-from threefold.kernel.start_order import after_starts
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults, guard_faults, system_metrics
 from threefold.operations.monitoring.check_runner import CheckRunner

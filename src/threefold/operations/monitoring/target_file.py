@@ -12,8 +12,8 @@ import socket
 from itertools import count
 from pathlib import Path
 
-from threefold.kernel.atomic_file import READABLE, replace_file
-from threefold.kernel.file_lock import try_lock
+from threefold.kernel.disk.atomic_file import READABLE, replace_file
+from threefold.kernel.disk.file_lock import try_lock
 
 
 class TargetFile:

@@ -8,8 +8,8 @@ from datetime import datetime
 from typing import Final
 
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Request, send_blocking, try_connection
-from threefold.kernel.webhook import webhook_headers
+from threefold.kernel.network.http_client import Request, send_blocking, try_connection
+from threefold.kernel.protocols.webhook import webhook_headers
 from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.operations.monitoring.messages import Message
 from threefold.operations.monitoring.webhook_formats import Format, body_of, format_of, is_from_ntfy, refusal_in

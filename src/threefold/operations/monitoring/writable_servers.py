@@ -9,8 +9,8 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.postgres.host_choice import HostState, Role, conflict, writable
 from threefold.postgres.hosts import SURVEY_S, HostWatch, has_several
 

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.engine.failover.switching.steps import StepKind
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold.operations.calls.switch_record import CallRecord, Centre
 from threefold.operations.offsite_plan.failures import SiteFacts, time_of
 from threefold.operations.offsite_plan.timeline import AUTOMATIC, Entry, Ids, Incident

@@ -19,7 +19,7 @@ from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.detection.diagnosis import DiagnosisKind
 from threefold.engine.failover.policy import Action
 from threefold.engine.failover.switching.steps import Step, StepKind, Switch, Switches
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold.operations.offsite_plan.copies import Json
 from threefold.operations.offsite_plan.timeline import AUTOMATIC, Entry, Ids, Incident, incident_of
 

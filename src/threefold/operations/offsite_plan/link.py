@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Iterable
 from typing import Final
 
-from threefold.kernel.passphrases import ALPHABET, GROUP_CHARACTERS
+from threefold.kernel.crypto.passphrases import ALPHABET, GROUP_CHARACTERS
 from threefold.storage.quorum.documents import StoredDocuments
 
 _GROUPS: Final = 5  # 123 bits

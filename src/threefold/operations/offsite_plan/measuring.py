@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.output.words import first_line
 from threefold.kernel.report import Report
-from threefold.kernel.words import first_line
 from threefold.operations.offsite_plan.overview import Measured
 
 _PAGE_WAIT_S: Final = 2.5

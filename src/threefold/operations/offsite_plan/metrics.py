@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.operations.offsite_plan.overview import Overview
 
 VERSION = Metric("threefold_plan_version", "The last approved version of the plan in the stores; 0 if there is none.")

@@ -9,7 +9,7 @@ from typing import Any
 
 from threefold.kernel.errors import NotFound
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import duration, sentence
+from threefold.kernel.output.words import duration, sentence
 from threefold.operations.calls.switch_record import CallRecord, Centre, wanted_centre
 from threefold.operations.offsite_plan.copies import Json, PlanCopy
 from threefold.operations.offsite_plan.timeline import Incident

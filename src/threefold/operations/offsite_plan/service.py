@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.metrics import Sample
+from threefold.kernel.output.metrics import Sample
 from threefold.operations.offsite_plan.call_mover import CallMover
 from threefold.operations.offsite_plan.metrics import samples_of
 from threefold.operations.offsite_plan.mirror import Mirror

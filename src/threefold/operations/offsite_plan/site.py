@@ -11,8 +11,8 @@ from typing import Final
 from uuid import UUID
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.operations.calls.switch import CallSwitch
 from threefold.operations.calls.switch_record import CallRecord

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.operations.offsite_plan.timeline import Entry, incident_of
 from threefold.storage.quorum.documents import StoredDocuments

@@ -9,8 +9,8 @@ from enum import StrEnum
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.operations.offsite_plan import copies
 from threefold.operations.offsite_plan.copies import APPROVED, CURRENT, Json, PlanCopy, Position
 from threefold.storage.quorum.documents import StoredDocuments

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from threefold.kernel.words import duration, plural, size
+from threefold.kernel.output.words import duration, plural, size
 from threefold.operations.recovery_time.estimate import FixedTime, Rate, Rates, Sizes
 
 

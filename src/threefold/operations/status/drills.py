@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.drill.reports.schedule import DrillSchedule, Due, History
 from threefold.operations.monitoring.faults import of_drills, uses_drills
 from threefold.operations.monitoring.stored_facts import Drills

@@ -13,8 +13,8 @@ from threefold.engine.health.beacon import PACE_FIELDS, LeaderStatus, leader_rec
 from threefold.engine.health.full_line import current_line
 from threefold.engine.health.protection import Assessment, Protection, state_of
 from threefold.engine.snapshot.damaged_pages import KnownDamage
-from threefold.kernel.finding_format import json_fields
-from threefold.kernel.json_value import json_value
+from threefold.kernel.output.finding_format import json_fields
+from threefold.kernel.output.json_value import json_value
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.status.copy_form import copy_json
 from threefold.operations.status.drills import DrillStatus

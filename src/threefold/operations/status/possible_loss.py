@@ -7,8 +7,8 @@ from typing import Final
 
 from threefold.engine.health.integrity import DATABASE
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Severity
-from threefold.kernel.words import duration, together
+from threefold.kernel.output.finding import Severity
+from threefold.kernel.output.words import duration, together
 from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
 from threefold.operations.status.wording import UNKNOWN_RPO, database_rpo_text, except_accepted
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
 from threefold.operations.recovery_time.estimate import DEFAULT_RATES, Rates
 from threefold.operations.recovery_time.outlook import Outlook, outlook_of, snapshots_of
 from threefold.operations.recovery_time.words import about, rates_sentences, sizes_text

@@ -17,12 +17,12 @@ from threefold.engine.recover.plan.replay_plan import (
 )
 from threefold.engine.snapshot.needed_log import segments_between
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, Unavailable
-from threefold.kernel.json_value import json_value
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.json_value import json_value
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.stores.store import ObjectStore, list_keys

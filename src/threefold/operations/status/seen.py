@@ -19,8 +19,8 @@ from threefold.engine.health.protection import LEADER_SILENT_S, Commits, LeaderS
 from threefold.engine.health.store_writes import STALE_S
 from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.finding import Phrase
-from threefold.kernel.machine_id import this_machine
+from threefold.kernel.machine.machine_id import this_machine
+from threefold.kernel.output.finding import Phrase
 from threefold.storage.stores.store import Unknown
 
 # If this process cannot query the primary, the primary's last answer to the leader is used up to this age.

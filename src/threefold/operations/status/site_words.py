@@ -6,7 +6,7 @@ from typing import Final
 
 from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus
 from threefold.engine.failover.switching.steps import StepKind
-from threefold.kernel.words import duration, plural
+from threefold.kernel.output.words import duration, plural
 from threefold.operations.status.system_status import Sites
 from threefold.operations.status.wording import Line, Tone
 

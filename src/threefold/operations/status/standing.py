@@ -8,8 +8,8 @@ from typing import Any
 from threefold.engine.health.loss import LossCount, amount, period, places
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.standing import Standing
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.parsing.time_text import iso
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from threefold.engine.health.manager import Manager
 from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, StoreSeen
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.recovery_time.outlook import NO_FILES, Outlook, StoredFiles
 from threefold.operations.status.drills import DrillStatus
 from threefold.operations.status.recovery_points import RecoveryPoints

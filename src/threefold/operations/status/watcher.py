@@ -8,7 +8,7 @@ from typing import Final
 
 from threefold.engine.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.operations.status.seen import process_state
 
 _SHOWN_FOR: Final = timedelta(hours=24)

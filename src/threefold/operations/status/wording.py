@@ -13,8 +13,8 @@ from threefold.engine.health.beacon import LeaderStatus, StoreLine
 from threefold.engine.health.files_condition import Cause, SetCondition, describe_left
 from threefold.engine.health.protection import Assessment, Protection, StoreSeen
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding
-from threefold.kernel.words import duration, moment, plural, size
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.words import duration, moment, plural, size
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.wording import reservation
 from threefold.operations.status.drills import DrillStatus

@@ -17,8 +17,8 @@ from threefold.engine.failover.detection import monitor_report
 from threefold.engine.health import beacon
 from threefold.engine.health.wake_up import current_leader
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.operations.upgrade.registration import pid_of, runs_here
 from threefold.storage.stores.beacons import decode_copies, list_beacons

@@ -14,10 +14,10 @@ from threefold.engine.health.beacon import read_leader, sequence
 from threefold.engine.health.commit_wait import problems
 from threefold.engine.protect.primary_watch import PrimaryLink
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.operations.upgrade.situation import RunningCluster, StoredCluster
 from threefold.operations.upgrade.steps import KEPT_SETTINGS
 from threefold.postgres.sql import read_only_session

@@ -20,11 +20,11 @@ from typing import Any, Final
 import psutil
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.features import Feature
-from threefold.kernel.keys import Keyring
-from threefold.kernel.machine_id import pid_namespace
+from threefold.kernel.machine.machine_id import pid_namespace
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.version import version
 from threefold.operations.cost.traffic import PERMANENT_VERBS
 from threefold.operations.cost.traffic_recorder import while_idle

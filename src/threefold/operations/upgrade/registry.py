@@ -26,12 +26,12 @@ from threefold.engine.failover import agent_beacon
 from threefold.engine.failover.detection import monitor_report
 from threefold.engine.health import beacon
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.report import Report
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.operations.cost import traffic
 from threefold.operations.upgrade import registration
 from threefold.operations.upgrade.liveness import Liveness

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from threefold.engine.health.manager import Manager
-from threefold.kernel.finding import Finding
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Finding
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice
 

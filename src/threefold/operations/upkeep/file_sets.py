@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from dataclasses import dataclass, field
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
 from threefold.operations.upkeep.reachability import Sizes
 from threefold.storage.files import object_keys

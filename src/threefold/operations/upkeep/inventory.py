@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.operations.upkeep.listing import StoreListing, holdings
 from threefold.operations.upkeep.score import Score, Tally, scores
 from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record

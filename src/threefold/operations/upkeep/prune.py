@@ -27,14 +27,14 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from threefold.kernel import words
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM, STORES
-from threefold.kernel.progress import Progress
-from threefold.kernel.sealed_document import nonce_from
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output import words
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.upkeep.file_sets import PrunedSet, by_set, horizon_of
 from threefold.operations.upkeep.full_stores import Rooms, announce
 from threefold.operations.upkeep.listed_sizes import manifest_bytes, total_bytes, uniform_sizes

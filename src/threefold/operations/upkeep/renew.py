@@ -25,9 +25,9 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.report import Report
 from threefold.operations.upkeep.listing import union
 from threefold.operations.upkeep.survey import Surveyor

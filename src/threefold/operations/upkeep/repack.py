@@ -33,10 +33,10 @@ from operator import itemgetter
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.upkeep.sparse import RepackPlan
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault import manifest as manifests

@@ -19,10 +19,10 @@ from hashlib import sha256
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.rate_limit import RateLimit
+from threefold.kernel.network.rate_limit import RateLimit
 from threefold.operations.upkeep.bundled_copies import BundledCopies
 from threefold.operations.upkeep.listing import ListedCopies
 from threefold.operations.upkeep.repair_plan import (

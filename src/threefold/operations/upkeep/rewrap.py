@@ -13,11 +13,11 @@ import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from threefold.kernel import shares, wrapped_keys
+from threefold.kernel.crypto import shares, wrapped_keys
+from threefold.kernel.crypto.keys import KEY_BYTES, Keyring, new_master
+from threefold.kernel.crypto.shares import RestoredSecret
+from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Damaged, Refused
-from threefold.kernel.keys import KEY_BYTES, Keyring, new_master
-from threefold.kernel.shares import RestoredSecret
-from threefold.kernel.wrapped_keys import Opener, WrongOpener
 from threefold.operations.upkeep.wrapped import WrappedCopy, put, remove
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.object_keys import wrapped_key

@@ -21,12 +21,12 @@ from typing import Final
 
 from threefold.engine.snapshot.needed_log import segments_between
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.progress import Progress
-from threefold.kernel.rate_limit import RateLimit
+from threefold.kernel.network.rate_limit import RateLimit
+from threefold.kernel.output.progress import Progress
 from threefold.operations.upkeep.file_sets import NeededFiles
 from threefold.operations.upkeep.listing import ListedCopies, holdings, union
 from threefold.operations.upkeep.log_facts import log_facts

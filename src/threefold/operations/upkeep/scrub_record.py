@@ -12,8 +12,8 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.operations.upkeep.repair import Defect
 from threefold.operations.upkeep.score import Tally
 from threefold.storage.stores.beacons import read_beacon, write_beacon

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from threefold.kernel.errors import Damaged
-from threefold.kernel.words import duration, moment, plural
+from threefold.kernel.output.words import duration, moment, plural
 from threefold.operations.upkeep.scrub import ScrubReport
 from threefold.operations.upkeep.scrub_record import ScrubRecord
 

@@ -17,11 +17,11 @@ from threefold.engine.health.integrity import DATABASE, read_integrity
 from threefold.engine.health.stored_losses import StoredLosses
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM, STORES
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.operations.upkeep.file_sets import FileGarbage, FileSets
 from threefold.operations.upkeep.listing import union
 from threefold.operations.upkeep.reachability import FORK_BYTES, PruneDecision, Sizes, Survey, decide_prune

@@ -12,11 +12,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from threefold.kernel import wrapped_keys
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener, UnsuitedOpener, WrongOpener
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Opener, UnsuitedOpener, WrongOpener
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.store import Gone, ObjectStore, Page, Unknown

@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from threefold.kernel import wrapped_keys
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, UnknownMasterKey
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.upkeep.wrapped import WrappedCopy, copies_on
 from threefold.storage.quorum.recovery_reader import read_extent
 from threefold.storage.stores.store import ObjectStore

@@ -17,10 +17,10 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
-from threefold.kernel import wrapped_keys
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import WrappedKeyInfo
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import WrappedKeyInfo
 from threefold.storage.quorum.object_keys import WRAPPED, wrapped_master_key_id
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_in
 from threefold.storage.stores.confirm import Stored, create_confirmed

@@ -8,7 +8,7 @@ import psycopg
 from psycopg import pq
 
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 from threefold.postgres import server_errors
 from threefold.postgres.liveness import Work
 from threefold.postgres.replication import messages

@@ -16,7 +16,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 
 _POLL_S: Final = 5.0
 _POLLS: Final = 2  # in a row, so that a short fault of the stores does not disturb a planned shutdown

@@ -13,7 +13,7 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.sigv4 import Signer
+from threefold.kernel.protocols.sigv4 import Signer
 from threefold.setup.from_stores.given import GivenStore
 from threefold.workflows.disaster.find_systems import NAME, has_system, listed, search_store
 

@@ -20,9 +20,9 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.store import SECRET_FILES, Store
 from threefold.assembly.settings.toml_tables import OFF, Tables, to_text
-from threefold.kernel import keyfile
+from threefold.kernel.crypto import keyfile
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.toml_text import parse_toml
+from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.setup.create import BUCKET, building, store_ports, write_secret
 from threefold.setup.from_stores.members import Member
 from threefold.setup.from_stores.reading import Reading

@@ -17,10 +17,11 @@ from urllib.parse import unquote
 
 from threefold.assembly.bootstrap.no_credentials import variables_of
 from threefold.assembly.settings.store import Store
-from threefold.kernel import secret_file, text_file
-from threefold.kernel.child_process import python_command, start_child
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
+from threefold.kernel.parsing import text_file
+from threefold.kernel.process.child_process import python_command, start_child
 from threefold.setup.create import BUCKET, STORES, free_ports
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.setup.init_database.sftp import sftp_store

@@ -21,9 +21,9 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.toml_tables import KeyPath, dotted, off_paths, switched_on, with_keys_switched_on
 from threefold.assembly.settings.values import is_address
-from threefold.kernel import text_file
 from threefold.kernel.errors import BadInput
-from threefold.kernel.phone_address import phone_address
+from threefold.kernel.parsing import text_file
+from threefold.kernel.protocols.phone_address import phone_address
 from threefold.setup.from_stores.review import FILE_KEYS, Held, leaves_of, review
 from threefold.setup.from_stores.successor import at_server_of
 from threefold.setup.settings_change import change_settings

@@ -13,11 +13,11 @@ from psycopg.conninfo import make_conninfo
 from threefold.assembly.settings.toml_tables import Tables
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.hardening import keep_out_of_dumps
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.hardening import keep_out_of_dumps
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.upkeep.unwrap import unwrap_from_stores
 from threefold.setup.from_stores.given import GivenStore
 from threefold.setup.from_stores.system_choice import unreadable, why_unused

@@ -17,7 +17,7 @@ from typing import Any, Final
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.toml_tables import KeyPath, Tables, dotted, value_text
 from threefold.engine.health.applications import presets
-from threefold.kernel.loopback import is_loopback
+from threefold.kernel.network.loopback import is_loopback
 
 _RUNS: Final = "runs a program"
 _SENDS: Final = "contacts another host"

@@ -16,7 +16,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.toml_tables import off_paths, with_key, with_value
-from threefold.kernel.atomic_file import owner_of, replace_file
+from threefold.kernel.disk.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput
 from threefold.postgres.server.pid_file import read_pid_file
 

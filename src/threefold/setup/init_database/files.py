@@ -18,13 +18,13 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.settings.files import FileSet
-from threefold.engine.files.references import Reference
+from threefold.engine.files.rows.references import Reference
 from threefold.engine.health.acceptance import quoted
 from threefold.engine.health.application_folders import filestore_in, folders_in_use, has_sign, path_within, places_of
 from threefold.engine.health.applications import Application, PresetFiles
 from threefold.engine.health.database_pattern import EVERY_DATABASE, excluded_in_each, prefix_of
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold.setup.init_database import samples
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.setup.init_database.login import Login

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.check.files_survey import Survey, survey
-from threefold.engine.files.references import Fault, Findings, Folder, Reference
-from threefold.engine.files.source import excluding
+from threefold.engine.files.rows.references import Fault, Findings, Folder, Reference
+from threefold.engine.files.sources.source import excluding
 from threefold.kernel.clock import SystemClock
 from threefold.setup.init_database.stores import overlap
 

@@ -16,7 +16,7 @@ from threefold.assembly.settings.places import places_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.activity import DAY_S
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import milliseconds, together
+from threefold.kernel.output.words import milliseconds, together
 from threefold.operations.cost.forecast import Forecast, PlannedStore, Workload, forecast
 from threefold.operations.cost.prices import OWN, Prices
 from threefold.setup.init_database.trial import Trial

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.engine.files.references import Reference, batches, normalised, read_only
-from threefold.kernel.deadline import deadline
+from threefold.engine.files.rows.references import Reference, batches, normalised, read_only
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.network.deadline import deadline
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn

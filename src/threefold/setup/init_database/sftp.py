@@ -19,8 +19,8 @@ from pydantic import ValidationError
 
 from threefold.assembly.bootstrap.no_credentials import variables_of
 from threefold.assembly.settings.store import SECRET_FILES, SHOW_HOST_KEYS, Store, problem_in
-from threefold.kernel import text_file
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.parsing import text_file
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.setup.init_database.sftp_url import has_password, sftp_url
 from threefold.storage.stores.address import StoreConfig, location_of

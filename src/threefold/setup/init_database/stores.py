@@ -16,8 +16,8 @@ from pydantic import ValidationError
 
 from threefold.assembly.settings.places import has_private_address
 from threefold.assembly.settings.store import Store, problem_in
-from threefold.kernel import text_file
 from threefold.kernel.errors import BadInput
+from threefold.kernel.parsing import text_file
 from threefold.setup.create import STORES
 from threefold.setup.init_database.clouds import GOOGLE_KEY_ADVICE, aws_region, azure_account
 from threefold.setup.init_database.dialogue import Dialogue

@@ -16,10 +16,10 @@ from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from typing import Final
 
-from threefold.kernel import words
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.time_text import iso
+from threefold.kernel.output import words
+from threefold.kernel.parsing.time_text import iso
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.block_table import BlockTable
 from threefold.storage.files.choice import Chooser, Chosen, Lineage, Moment, as_tree

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.storage.files.objects import Place
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.pack import PackOpener

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from threefold.kernel.errors import Damaged, UnknownMasterKey
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import object_keys
 from threefold.storage.files.objects import Entry, decode_slot
 from threefold.storage.files.set_stores import SetStores

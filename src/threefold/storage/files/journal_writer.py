@@ -21,7 +21,7 @@ from typing import Final
 
 from threefold.kernel.errors import Damaged, Fenced, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.journal import WINDOW, Slot, copies_of

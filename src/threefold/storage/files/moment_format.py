@@ -7,8 +7,8 @@ from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 
-from threefold.kernel.json_value import json_value
-from threefold.kernel.sealed_document import known_fields
+from threefold.kernel.crypto.sealed_document import known_fields
+from threefold.kernel.output.json_value import json_value
 from threefold.storage.files.choice import Moment, Recovery
 
 

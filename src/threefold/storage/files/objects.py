@@ -2,7 +2,7 @@
 
      0   4  magic ``3FF1``
      4   4  size of the header
-     8   .  header: zstd, encrypted with the object key as associated data (kernel/sealed_document.py)
+     8   .  header: zstd, encrypted with the object key as associated data (kernel/crypto/sealed_document.py)
      .   .  only in an entry: a pack with the content of its small files
 
 The header is a line of JSON. In an entry, the chunk table and the versions follow it. So the journal can be read
@@ -19,9 +19,9 @@ from typing import Any, Final, NamedTuple
 
 import zstandard
 
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import open_object, seal_object
 from threefold.storage.files import object_keys
 from threefold.storage.files import version as versions
 from threefold.storage.files.choice import Branch

@@ -15,11 +15,11 @@ from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import nonce_from
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.chunk_opener import ChunkOpener
 from threefold.storage.files.objects import Place

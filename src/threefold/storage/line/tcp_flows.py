@@ -1,6 +1,6 @@
 """Measures and paces single TCP connections of this process, with Linux's TCP_INFO and SO_MAX_PACING_RATE.
 
-Connections are named by their inodes (kernel/tcp.py). On other systems, none is found, and none is limited.
+Connections are named by their inodes (kernel/network/tcp.py). On other systems, none is found, and none is limited.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.kernel.tcp import borrowed, open_sockets, peer_of, tcp_info
+from threefold.kernel.network.tcp import borrowed, open_sockets, peer_of, tcp_info
 
 _SO_MAX_PACING_RATE: Final = 47  # asm-generic/socket.h
 _UNLIMITED: Final = 2**32 - 1

@@ -21,9 +21,9 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring, digest, outdated_key_file
+from threefold.kernel.crypto.sealed_document import DocumentFormat, seal_object
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.keys import NONCE_BYTES, Keyring, digest, outdated_key_file
-from threefold.kernel.sealed_document import DocumentFormat, seal_object
 from threefold.storage.quorum.constants import QUORUM, STORES
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, decode_membership, encode_membership
 from threefold.storage.quorum.object_keys import announcement_key

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.notes import Doubt
-from threefold.kernel.sealed_document import nonce_from
+from threefold.kernel.output.notes import Doubt
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.degraded import Declaration
 from threefold.storage.quorum.period_keys import PERIODS

@@ -18,10 +18,10 @@ from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.notes import Doubt
-from threefold.kernel.sealed_document import DocumentFormat
+from threefold.kernel.output.notes import Doubt
 from threefold.storage.quorum.period_keys import PERIODS, place_of
 
 DEGRADED: Final = "degraded"

@@ -21,8 +21,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from threefold.kernel.crypto.keys import REPLACE_HINT, Keyring, digest
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.keys import REPLACE_HINT, Keyring, digest
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.list_procedure import listed

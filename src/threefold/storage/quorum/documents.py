@@ -17,9 +17,9 @@ from typing import Final
 import zstandard
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from, open_object, seal_object
 from threefold.kernel.errors import BadInput, Damaged
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import nonce_from, open_object, seal_object
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.document_procedures import create_document, list_documents, read_document
 from threefold.storage.quorum.driver import Driver

@@ -26,10 +26,10 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from, open_object, seal_object
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import nonce_from, open_object, seal_object
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.announcements import find_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.membership import StoreReplacedError

@@ -13,7 +13,7 @@ from math import inf
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.line.carrier import SMALL_BYTES, Need
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender

@@ -38,8 +38,8 @@ from typing import Final
 import zstandard
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from threefold.kernel.crypto.keys import NONCE_BYTES, TAG_DIGITS, Hmac, Keyring, Sealer, outdated_key_file
 from threefold.kernel.errors import BadInput, Damaged, UnknownMasterKey
-from threefold.kernel.keys import NONCE_BYTES, TAG_DIGITS, Hmac, Keyring, Sealer, outdated_key_file
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from threefold.kernel import wrapped_keys
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
 from threefold.storage.quorum.object_keys import WRAPPED, wrapped_master_key_id
 from threefold.storage.stores.store import ObjectStore, Page
 

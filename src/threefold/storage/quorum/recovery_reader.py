@@ -14,12 +14,12 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.memory import is_memory_short
-from threefold.kernel.notes import StoreAway
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.machine.memory import is_memory_short
+from threefold.kernel.output.notes import StoreAway
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.builder import SettledWal, effective_wal
 from threefold.storage.quorum.constants import QUORUM

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import hmac
 
-from threefold.kernel.keys import NONCE_BYTES, Keyring
-from threefold.kernel.sealed_document import open_object, seal_object
+from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
+from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.storage.quorum.object_keys import timeline_key
 
 _PURPOSE = "timelines"

@@ -21,10 +21,10 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.beacons import decode_copies, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline

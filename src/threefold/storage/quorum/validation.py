@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 
-from threefold.kernel import wrapped_keys
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import decode_announcement
 from threefold.storage.quorum.bundles import key_of_bundle

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from hmac import compare_digest
 from typing import Final
 
-from threefold.kernel import sigv4
+from threefold.kernel.protocols import sigv4
 from threefold.storage.server.s3 import S3Error, bad_request
 
 _LINE_MAX: Final = 1024

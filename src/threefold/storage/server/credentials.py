@@ -14,7 +14,7 @@ from pathlib import Path
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.text_file import plain_blanks, read_text, stripped
+from threefold.kernel.parsing.text_file import plain_blanks, read_text, stripped
 from threefold.storage.server.sigv4 import Credentials
 
 ENV_KEY = "THREEFOLD_STORAGE_ACCESS_KEY_ID"

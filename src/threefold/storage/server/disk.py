@@ -9,9 +9,9 @@ import os
 import time
 from pathlib import Path
 
+from threefold.kernel.disk.file_lock import try_lock
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.file_lock import try_lock
-from threefold.kernel.folders import sync_folder
 
 _ZEROS = bytes(1 << 20)
 _LOCK_ATTEMPTS = 10

@@ -24,8 +24,8 @@ from pathlib import Path
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.room import Room
 from threefold.storage.server.blobs import Blobs, BlobWriter
 from threefold.storage.server.catalog import Bucket, Catalog, Listing

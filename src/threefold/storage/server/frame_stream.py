@@ -1,4 +1,4 @@
-"""The server's end of a frame stream (kernel/frames.py).
+"""The server's end of a frame stream (kernel/protocols/frames.py).
 
 All frames of one read share a batch of the journal, and their answers share a write. A frame that cannot simply create
 its object is declined, so all other results are determined in one place, app.py. An invalid frame or a failed journal
@@ -15,9 +15,9 @@ from hashlib import sha256
 from hmac import compare_digest
 from typing import Final
 
-from threefold.kernel import frames
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.protocols import frames
 from threefold.kernel.report import log_event
 from threefold.storage.server import s3
 from threefold.storage.server.engine import Engine

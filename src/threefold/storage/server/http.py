@@ -23,8 +23,8 @@ from typing import Any
 import httptools
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.network.tcp import tcp_info
 from threefold.kernel.report import log_event
-from threefold.kernel.tcp import tcp_info
 from threefold.storage.server.messages import (
     Disconnected,
     Handler,

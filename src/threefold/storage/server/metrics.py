@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.storage.server.disk import free_bytes
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.http import HttpServer

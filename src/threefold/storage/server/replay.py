@@ -17,8 +17,8 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Damaged
-from threefold.kernel.folders import sync_folder
 from threefold.storage.server.catalog import Catalog
 from threefold.storage.server.disk import write_all
 from threefold.storage.server.entries import JournalPosition, decode_delete, decode_lock, decode_put

@@ -22,11 +22,11 @@ from pathlib import Path
 
 import uvloop
 
-from threefold.kernel import frames
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.tls import ServerCertificate
+from threefold.kernel.network.tls import ServerCertificate
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.protocols import frames
 from threefold.storage.server import credentials, s3
 from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.engine import Engine, EngineOptions

@@ -16,8 +16,8 @@ from datetime import datetime, timedelta
 from hmac import compare_digest
 from urllib.parse import quote, unquote_to_bytes
 
-from threefold.kernel import sigv4
-from threefold.kernel.sigv4 import ALGORITHM, DATE_FORMAT
+from threefold.kernel.protocols import sigv4
+from threefold.kernel.protocols.sigv4 import ALGORITHM, DATE_FORMAT
 from threefold.storage.server.aws_chunked import ChunkSigner
 
 UNSIGNED = "UNSIGNED-PAYLOAD"

@@ -19,7 +19,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.text_file import pem_text
+from threefold.kernel.parsing.text_file import pem_text
 from threefold.storage.stores.address import (
     PORTS,
     StoreConfig,

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from threefold.kernel.tcp import TcpInfo, borrowed, discard_on_close, open_sockets, peer_of, tcp_info
+from threefold.kernel.network.tcp import TcpInfo, borrowed, discard_on_close, open_sockets, peer_of, tcp_info
 
 _LOOK_VALID_S: Final = 0.2
 _RECENT_S: Final = 5.0  # an observation describes the line for this time, and for the round trips that it has measured

@@ -1,4 +1,4 @@
-"""The client's end of a frame stream (kernel/frames.py): creates of small objects on Threefold's storage server.
+"""The client's end of a frame stream (kernel/protocols/frames.py): small creates on Threefold's storage server.
 
 The stream connects in the background, and only to a server that has announced the protocol in an HTTP response. While
 it is not connected, it accepts no creates, and the caller uses HTTP. Invariant 7 applies: when the connection ends or
@@ -14,8 +14,9 @@ from typing import Any, Final, cast
 
 import httptools
 
-from threefold.kernel import frames, tcp
 from threefold.kernel.clock import Clock
+from threefold.kernel.network import tcp
+from threefold.kernel.protocols import frames
 from threefold.storage.stores.connections import Connection
 from threefold.storage.stores.failures import SILENT
 from threefold.storage.stores.s3_direct import DirectS3

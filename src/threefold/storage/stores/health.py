@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from itertools import takewhile
 
-from threefold.kernel.metrics import Histogram
+from threefold.kernel.output.metrics import Histogram
 
 SMALL = 256 * 1024  # bytes
 WINDOW = 60.0  # seconds of samples that the percentiles cover

@@ -23,7 +23,8 @@ from typing import Any, Final, cast
 
 import httptools
 
-from threefold.kernel import frames, tcp
+from threefold.kernel.network import tcp
+from threefold.kernel.protocols import frames
 from threefold.storage.room import ROOM_HEADER, Room, decode_room
 from threefold.storage.stores.failures import SILENT, Failure, not_connected, of_status
 from threefold.storage.stores.transfer import Deadline, Peer, any_small, on_socket

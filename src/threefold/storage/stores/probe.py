@@ -29,8 +29,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.finding_format import slug
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding_format import slug
 from threefold.storage.line.sharing import in_background
 from threefold.storage.stores import hints
 from threefold.storage.stores.retrying import RetryingStore

@@ -22,8 +22,8 @@ from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
-from threefold.kernel.notes import Detail, StoreAway
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.notes import Detail, StoreAway
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.stores.downlink import DOWNLINK, TICK_S, CopyReads
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable
 

@@ -22,7 +22,7 @@ from urllib.parse import urljoin, urlsplit
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.http_client import Request, Response, send, send_blocking
+from threefold.kernel.network.http_client import Request, Response, send, send_blocking
 from threefold.storage.stores import hints
 from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of, location_of, region_of
 from threefold.storage.stores.failures import Failure

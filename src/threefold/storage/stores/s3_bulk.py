@@ -24,8 +24,8 @@ from weakref import WeakValueDictionary
 
 import httptools
 
-from threefold.kernel.tcp import discard_on_close
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.network.tcp import discard_on_close
+from threefold.kernel.process.threads import in_own_thread
 from threefold.storage.line.carrier import announce
 from threefold.storage.stores.failures import Failure, not_connected, of_status
 from threefold.storage.stores.transfer import HELD_UP_MAX_S, Peer

@@ -14,9 +14,9 @@ from hashlib import sha256
 from typing import Final
 from urllib.parse import quote, urlsplit
 
-from threefold.kernel import frames
 from threefold.kernel.clock import Clock
-from threefold.kernel.sigv4 import Signer
+from threefold.kernel.protocols import frames
+from threefold.kernel.protocols.sigv4 import Signer
 from threefold.storage.stores.failures import Failure
 from threefold.storage.stores.http_pool import ConnectionPool, Outcome
 

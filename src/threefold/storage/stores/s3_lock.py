@@ -19,8 +19,8 @@ from typing import Final
 from urllib.parse import quote, urlsplit
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.http_client import Fault, NoAnswer, NotSent, Reading, Request, Response, send
-from threefold.kernel.sigv4 import Signer
+from threefold.kernel.network.http_client import Fault, NoAnswer, NotSent, Reading, Request, Response, send
+from threefold.kernel.protocols.sigv4 import Signer
 from threefold.storage.stores.failures import SILENT, Failure, not_connected, of_status
 from threefold.storage.stores.transfer import NO_LIMIT_S, Peer, any_download, sending
 

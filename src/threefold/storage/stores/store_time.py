@@ -12,7 +12,7 @@ from email.utils import parsedate_to_datetime
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.http_client import Request, Response, send
+from threefold.kernel.network.http_client import Request, Response, send
 from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of, location_of
 from threefold.storage.stores.clients import trusted
 

@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote_plus
 from xml.etree import ElementTree as ET
 
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.http_client import Response
+from threefold.kernel.network.http_client import Response
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests
 from threefold.storage.stores.failures import Failure, of_status

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_keys
 from threefold.storage.vault.presence import has_one, presence_of
 

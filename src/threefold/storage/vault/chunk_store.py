@@ -14,10 +14,10 @@ from itertools import chain
 from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.notes import StoreAway
+from threefold.kernel.output.notes import StoreAway
 from threefold.kernel.postgres_versions import require_known
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore, Unknown, list_pages

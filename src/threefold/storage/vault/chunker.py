@@ -13,7 +13,7 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import Final
 
-from threefold.kernel.keys import Hmac, Keyring
+from threefold.kernel.crypto.keys import Hmac, Keyring
 
 CHUNK_BYTES: Final = 1024 * 1024
 CHUNK_ID_BYTES: Final = 32

@@ -38,9 +38,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final
 
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat
 from threefold.storage.stores.store import ABSENT, Gone, ObjectStore, Unknown, list_keys
 
 PREFIX: Final = "prune"

@@ -6,7 +6,7 @@
      8   4  size of the encrypted summary
     12   8  size of the encrypted body
     20   8  random
-    28   .  summary: JSON, zstd, encrypted (kernel/keys.py)
+    28   .  summary: JSON, zstd, encrypted (kernel/crypto/keys.py)
      .   .  body: JSON, zstd, encrypted
 Numbers are big-endian. The first 28 bytes are associated data of both parts. The encryption key is derived from the
 snapshot's id. The nonces are the 8 random bytes and 0 (summary) or 1 (body), so two attempts with one id have different
@@ -32,8 +32,8 @@ from typing import Any, Final
 
 import zstandard
 
+from threefold.kernel.crypto.keys import SEAL_OVERHEAD_BYTES, Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import SEAL_OVERHEAD_BYTES, Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.vault import page_damage, server_record
 from threefold.storage.vault.chunker import CHUNK_ID_BYTES

@@ -3,12 +3,9 @@
      0   4  magic ``3FPK``
      4   1  version, 1
      5   3  zero
-     8   .  chunks: zstd, then encrypted (kernel/keys.py: magic, key id, AES-256-GCM), with the name as associated data
-     .   .  index: encrypted; for each chunk a record of name (32), offset (4), stored size (4), plain size (4)
-   -16   4  magic ``3FPI``
-   -12   8  the offset of the index
-    -4   4  zero
-Numbers are big-endian.
+     8   .  chunks: zstd, then encrypted (kernel/crypto/keys.py: magic, key id, AES-256-GCM), with the name as
+     associated data .   .  index: encrypted; for each chunk a record of name (32), offset (4), stored size (4), plain
+     size (4) -16   4  magic ``3FPI`` -12   8  the offset of the index -4   4  zero Numbers are big-endian.
 
 Nonces: each pack has its own key (HKDF over the master key and the pack's id), and the nonce is the offset of the
 ciphertext in the pack. A pack id contains 96 random bits and is used for one attempt to write one pack. The bytes of
@@ -30,8 +27,8 @@ from typing import Final, NamedTuple
 
 import zstandard
 
+from threefold.kernel.crypto.keys import NONCE_BYTES, SEAL_OVERHEAD_BYTES, Keyring, KeyringSealer
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import NONCE_BYTES, SEAL_OVERHEAD_BYTES, Keyring, KeyringSealer
 from threefold.storage.vault.chunker import CHUNK_BYTES, CHUNK_ID_BYTES
 
 # Large enough that the fixed cost of a request is negligible, small enough to keep four packs in memory.

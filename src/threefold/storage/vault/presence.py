@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore, Unknown
 
 T = TypeVar("T")

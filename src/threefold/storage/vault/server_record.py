@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 T = TypeVar("T")
 Needs = TypeVar("Needs", "DatabaseNeeds", "Installation")

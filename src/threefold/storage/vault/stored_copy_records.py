@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_keys
 from threefold.storage.vault.copy_records import PREFIX, CopyRecords, Holders, interpret
 

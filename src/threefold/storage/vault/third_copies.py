@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from threefold.kernel.tasks import cancel_and_free, cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_free, cancel_and_wait
 from threefold.storage.stores.copies import OrderedCopies
 
 _MAX_BYTES: Final = 32 * 2**20

@@ -25,7 +25,7 @@ from typing import Final, Self
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.tasks import cancel_and_free, cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_free, cancel_and_wait
 from threefold.storage.stores.confirm import KeyTaken, Stored
 from threefold.storage.stores.copies import OrderedCopies, create_in_background
 from threefold.storage.stores.store import ObjectStore, Unknown

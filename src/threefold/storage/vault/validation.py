@@ -6,8 +6,8 @@ An object is verified before it is copied to another store: an object is never o
 
 from __future__ import annotations
 
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.storage.vault import manifest, pack
 from threefold.storage.vault.chunker import ChunkNamer
 

@@ -11,8 +11,8 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import sentence
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import sentence
 
 
 class Level(StrEnum):

@@ -17,8 +17,8 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from threefold.kernel.loopback import is_loopback
-from threefold.kernel.words import sentence
+from threefold.kernel.network.loopback import is_loopback
+from threefold.kernel.output.words import sentence
 
 _MAX_BODY_BYTES: Final = 1 << 20
 _POLICY: Final = (

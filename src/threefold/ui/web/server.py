@@ -18,9 +18,9 @@ from uvicorn.server import ServerState
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.loopback import is_loopback
-from threefold.kernel.tasks import cancel_and_wait
-from threefold.kernel.tls import ServerCertificate
+from threefold.kernel.network.loopback import is_loopback
+from threefold.kernel.network.tls import ServerCertificate
+from threefold.kernel.process.tasks import cancel_and_wait
 
 _SHUTDOWN_TIMEOUT_S: Final = 2
 _PUBLIC_SHUTDOWN_TIMEOUT_S: Final = 5

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from threefold.engine.recover.machine.clusters import RULE_FILES, Cluster, debian_clusters
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.process.threads import in_own_thread
 from threefold.postgres.sql import read_only_session
 from threefold.workflows.checks.context import Context
 

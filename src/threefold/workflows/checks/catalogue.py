@@ -14,7 +14,7 @@ from typing import Final
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.engine.health.checks import Check, InStatus
 from threefold.engine.health.line import TOO_SLOW
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.monitoring.job_checks import JobChecks
 from threefold.operations.monitoring.notifier import UNDELIVERED, UNREACHABLE
 from threefold.workflows.checks import (

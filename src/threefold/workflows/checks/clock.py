@@ -7,8 +7,8 @@ from typing import Final
 
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.clock import Clock, suspended_s
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import duration
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import duration
 from threefold.workflows.clock import MAX_DIFFERENCE_S, SYNCHRONIZE, Comparison, compare_clocks
 
 KIND: Final = "clock"

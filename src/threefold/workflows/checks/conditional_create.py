@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import CreateResult, ObjectStore, Unknown
 

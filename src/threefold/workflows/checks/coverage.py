@@ -23,7 +23,7 @@ from threefold.engine.health.left_out import (
 from threefold.engine.health.recognition import recognise
 from threefold.engine.health.uncovered import find_uncovered
 from threefold.kernel.clock import Clock
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.storage.files.set_stores import stored_sets
 from threefold.workflows.checks.context import Context
 
@@ -63,7 +63,7 @@ async def survey(coverage: Coverage, dsn: str, clock: Clock, recognition_s: floa
     found = await recognise(dsn, timeout_s=recognition_s, within_s=recognition_s)
     counted: tuple[RowsElsewhere, ...] = ()
     if rows_s and (wanted := coverage.to_count(found.applications)):
-        from threefold.engine.files.rows_elsewhere import find_elsewhere  # noqa: PLC0415 - only for such applications
+        from threefold.engine.files.rows.elsewhere import find_elsewhere  # noqa: PLC0415 - only for such applications
 
         counted = await find_elsewhere(dsn, wanted, clock, rows_s)
     uncovered = await find_uncovered(coverage, found.applications)

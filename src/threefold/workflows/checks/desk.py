@@ -10,10 +10,10 @@ from typing import Final
 
 from threefold.assembly.bootstrap.desk import connected_desk, notice_test
 from threefold.assembly.settings.sections import Settings
-from threefold.kernel.desk_protocol import STATE_FILE, DeskState, from_record
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import moment
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import moment
+from threefold.kernel.protocols.desk_protocol import STATE_FILE, DeskState, from_record
 from threefold.workflows.checks.context import Context
 from threefold.workflows.checks.receivers import lasting_failure
 

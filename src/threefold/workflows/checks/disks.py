@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.health.causes import ON_OWN_DISK
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.threads import in_own_thread
-from threefold.kernel.words import size
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import size
+from threefold.kernel.process.threads import in_own_thread
 from threefold.postgres.sql import read_only_session
 from threefold.workflows.checks.context import Context
 from threefold.workflows.checks.store_room import check_stores

@@ -8,7 +8,7 @@ from typing import Final
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health import forecast, replica_order
 from threefold.engine.health.forecast_facts import read_forecast
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.hosts import has_several
 from threefold.workflows.checks.context import Context
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.integrity.findings import integrity_findings
 from threefold.operations.monitoring.job_checks import known
 from threefold.workflows.checks.context import Context

@@ -6,7 +6,7 @@ from datetime import datetime
 
 from threefold.engine.health.beacon import SILENCE_S, read_leader
 from threefold.engine.health.line import FULL, too_slow
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.workflows.checks.context import Context
 
 

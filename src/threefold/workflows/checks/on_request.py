@@ -15,7 +15,7 @@ from threefold.engine.health.beacon import LeaderStatus, read_leader, sequence
 from threefold.engine.health.checks import OVERDUE, Check, Results, reported, updated
 from threefold.engine.health.wake_up import CHECK_SESSION
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring.check_runner import attempt
 from threefold.operations.monitoring.job_checks import JobRecords
 from threefold.operations.monitoring.store_access import StoreAccess

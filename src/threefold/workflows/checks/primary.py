@@ -19,7 +19,7 @@ from threefold.engine.check.recovery_machine import check_machines
 from threefold.engine.failover.preflight import check_cluster_site
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.storage.vault.chunk_store import Vault
 from threefold.workflows.checks.context import Context
 

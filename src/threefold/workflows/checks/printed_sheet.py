@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.words import together
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import together
 from threefold.workflows.checks.context import Context
 from threefold.workflows.sheet.printed import changes, essentials_of, read_printed
 from threefold.workflows.sheet.server import ServerFacts, read_server

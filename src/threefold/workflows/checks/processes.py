@@ -12,9 +12,9 @@ from threefold.assembly.bootstrap.components import primary_of, store_configs
 from threefold.assembly.bootstrap.in_use import FOLDER, fingerprints
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.finding import Finding, Phrase, Severity
-from threefold.kernel.keys import Keyring
+from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.kernel.version import version
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.operations.upgrade.registration import pid_of, runs_here, started_at

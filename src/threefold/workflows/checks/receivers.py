@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.assembly.bootstrap.alerts import connection_tests, unreadable_secrets
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.monitoring.channels import failure_of
 from threefold.operations.monitoring.notifier import UNDELIVERED, UNREACHABLE
 from threefold.workflows.checks.context import Context

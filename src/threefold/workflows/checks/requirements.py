@@ -14,9 +14,9 @@ from threefold.assembly.settings.sections import Settings
 from threefold.engine.check import unattended
 from threefold.engine.failover.preflight import check_readiness
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import duration
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import duration
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.lock_proof import LockProof, probe_lock
 from threefold.storage.stores.probe import ProbeReport, probe

@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 from threefold.assembly.settings.places import places_of
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.loopback import is_loopback
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.network.loopback import is_loopback
+from threefold.kernel.output.finding import Finding, Severity
 
 KIND: Final = "stores-at-site"
 SUBJECT: Final = "stores at the site"

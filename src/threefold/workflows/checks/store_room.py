@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from threefold.engine.health.protection import TAKES_NO_REPORTS
-from threefold.kernel.finding import Finding, Phrase, Severity
-from threefold.kernel.words import size
+from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.words import size
 from threefold.storage.room import Room
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.reserve import ask_room

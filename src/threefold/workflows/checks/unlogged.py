@@ -8,7 +8,7 @@ from typing import Final
 
 from threefold.engine.health.acceptance import accept_hint, accepts
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.server_errors import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.workflows.checks.context import Context

@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, primary_of
 from threefold.assembly.settings.sections import Settings
-from threefold.kernel.atomic_file import replace_file
+from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.binaries import find_binaries
 from threefold.storage.vault.chunk_store import Vault

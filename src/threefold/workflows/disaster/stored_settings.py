@@ -17,8 +17,8 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.documents import StoredDocuments, open_document
 from threefold.storage.quorum.object_keys import DOCUMENTS
 from threefold.storage.stores.patience import line_timeout

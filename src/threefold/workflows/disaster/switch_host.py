@@ -10,7 +10,7 @@ from pathlib import Path
 from threefold.assembly.bootstrap.components import agent_lock
 from threefold.assembly.settings.sections import Site
 from threefold.engine.recover.folder.destination import existing_parent, read_marker
-from threefold.kernel.file_lock import is_locked
+from threefold.kernel.disk.file_lock import is_locked
 
 
 def why_no_primary_here() -> str:

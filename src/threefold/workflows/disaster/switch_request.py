@@ -22,7 +22,7 @@ from threefold.engine.recover.folder.destination import disk_errors
 from threefold.engine.standby.settings import choose_action
 from threefold.engine.standby.warm_standby import inspect_folder
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.stored import StoredReports
 from threefold.postgres.hosts import has_several

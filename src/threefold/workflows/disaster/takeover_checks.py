@@ -6,8 +6,8 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, agent_lock, journal_of
 from threefold.engine.recover.settings.original_server import sign_of_life
+from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import Refused
-from threefold.kernel.file_lock import is_locked
 from threefold.workflows.disaster.recovery import protected_server
 
 

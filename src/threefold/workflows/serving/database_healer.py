@@ -13,8 +13,8 @@ from threefold.engine.health.integrity import DATABASE, read_integrity
 from threefold.engine.health.integrity_signal import keep_healed
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import log_event
-from threefold.kernel.start_order import after_starts
 from threefold.workflows.serving.log_bound_access import SnapshotAccess
 
 _LEADER_POLL_S: Final = 2.0  # of the leader's status in memory

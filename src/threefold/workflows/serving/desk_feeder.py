@@ -18,8 +18,8 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.clock import Clock
-from threefold.kernel.desk_protocol import DeskState, Sender
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.protocols.desk_protocol import DeskState, Sender
 from threefold.kernel.report import log_event
 from threefold.workflows.checks.settings_file import SettingsFile
 

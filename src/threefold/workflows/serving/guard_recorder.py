@@ -32,8 +32,8 @@ from threefold.engine.production.life import seems_elsewhere
 from threefold.engine.production.stored_chain import StoredChain
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.monitoring import guard_faults
 from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.storage.quorum.declarations import Declared

@@ -12,9 +12,9 @@ from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import APPLICATION_NAME, ActiveSite, ReadActiveSite
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.planned import handed_over, is_powering_off, is_stop_planned
+from threefold.kernel.process.planned import handed_over, is_powering_off, is_stop_planned
+from threefold.kernel.process.stop_mark import STOP_MARK
 from threefold.kernel.report import log_event
-from threefold.kernel.stop_mark import STOP_MARK
 from threefold.storage.stores.address import is_loopback
 
 if TYPE_CHECKING:

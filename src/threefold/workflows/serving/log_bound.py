@@ -19,10 +19,10 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.recover.plan.replay_plan import segment_begin
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.words import size
+from threefold.kernel.parsing.time_text import iso
+from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
-from threefold.kernel.start_order import after_starts
-from threefold.kernel.time_text import iso
-from threefold.kernel.words import size
 from threefold.operations.recovery_time.log_bound import (
     Attempt,
     after_long_logs,

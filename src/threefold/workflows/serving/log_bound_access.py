@@ -10,9 +10,9 @@ from typing import Final
 from threefold.assembly.bootstrap.components import Components, active_site_reader
 from threefold.engine.protect.snapshot_process import run_at_low_priority, snapshot_is_running
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.memory import room_in_limits
-from threefold.kernel.snapshot_memory import USUAL_BYTES
-from threefold.kernel.words import size
+from threefold.kernel.machine.memory import room_in_limits
+from threefold.kernel.machine.snapshot_memory import USUAL_BYTES
+from threefold.kernel.output.words import size
 from threefold.operations.drill.reports.stored import StoredReports
 from threefold.operations.recovery_time.estimate import Rates
 from threefold.storage.vault.chunk_store import Vault

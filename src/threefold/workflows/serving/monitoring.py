@@ -17,10 +17,10 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Phrase
-from threefold.kernel.planned import SetUpMark
+from threefold.kernel.output.finding import Phrase
+from threefold.kernel.process.planned import SetUpMark
+from threefold.kernel.process.stop_mark import STOP_MARK
 from threefold.kernel.report import log_event
-from threefold.kernel.stop_mark import STOP_MARK
 from threefold.operations.monitoring.check_runner import CheckRunner
 from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics

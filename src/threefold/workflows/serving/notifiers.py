@@ -8,9 +8,9 @@ from threefold.assembly.bootstrap.alerts import channels_of
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.kernel.clock import Clock
-from threefold.kernel.hints import Shell
+from threefold.kernel.output.hints import Shell
+from threefold.kernel.output.user_shell import any_shell
 from threefold.kernel.report import log_event
-from threefold.kernel.user_shell import any_shell
 from threefold.operations.monitoring.event_rules import EventRules
 from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.notifier import Grouping, Notifier

@@ -18,9 +18,9 @@ from threefold.assembly.bootstrap.keys import keyring_from, load_keyring, opener
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.system_files import load_system
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Opener, WrongOpener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.status.change_probe import ChangeProbe
 from threefold.operations.status.prompt_answers import SilentStores, prompt_answers

@@ -19,13 +19,13 @@ from threefold.assembly.settings.desk import CA_FILE, KEY_FILE
 from threefold.assembly.settings.sections import Settings, load_tables
 from threefold.assembly.settings.storable import secrets_of, storable_tables
 from threefold.engine.health.leader_feed import LeaderFeed
-from threefold.kernel import text_file
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.parsing import text_file
+from threefold.kernel.parsing.time_text import iso
+from threefold.kernel.parsing.toml_text import parse_toml
+from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import log_event
-from threefold.kernel.start_order import after_starts
-from threefold.kernel.time_text import iso
-from threefold.kernel.toml_text import parse_toml
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import read_store_statuses
 from threefold.workflows.disaster.recovery_sheet import facts_of_primary, has_sheet, refresh_sheet

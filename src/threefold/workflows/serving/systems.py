@@ -24,9 +24,9 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.system_files import load_system
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.process.restart_policy import STABLE_S, restart_delay_s
+from threefold.kernel.process.start_order import starting_systems, until_loop_has_time
 from threefold.kernel.report import log_event
-from threefold.kernel.restart_policy import STABLE_S, restart_delay_s
-from threefold.kernel.start_order import starting_systems, until_loop_has_time
 from threefold.storage.stores.clients import shared_clients
 
 # Runs one system, with its settings and their file, until the event is set.

@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel import text_file
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.parsing import text_file
 
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 MAX_PRINTED: Final = 4  # certificates of one file; a system's bundle would fill fifty pages

@@ -17,7 +17,7 @@ from typing import Final
 from threefold.assembly.bootstrap.no_credentials import lacks_credentials
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
-from threefold.kernel.atomic_file import replace_file
+from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import ThreefoldError
 from threefold.workflows.sheet.machine import database_service, has_database_service, port_of
 from threefold.workflows.sheet.release import other_standbys

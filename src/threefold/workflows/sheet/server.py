@@ -11,7 +11,7 @@ from typing import Final
 from threefold.engine.health.database_needs import read_needs
 from threefold.engine.health.manager import SIGNS_QUERY, Manager, recognise, recorded_manager
 from threefold.engine.recover.machine.needs import Need, machine_needs
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.sql import read_only_session
 from threefold.storage.vault.server_record import ServerRecord, Setting
 

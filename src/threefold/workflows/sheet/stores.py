@@ -15,7 +15,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.engine.recover.machine.needs import Need
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.words import together
+from threefold.kernel.output.words import together
 from threefold.workflows.sheet.authorities import BEGIN, MAX_PRINTED, own_authorities, read_certificates
 from threefold.workflows.sheet.machine import in_image
 from threefold.workflows.sheet.page import SheetStore

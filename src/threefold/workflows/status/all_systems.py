@@ -11,9 +11,9 @@ from threefold.assembly.settings.system_files import load_system
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.protection import GRAVEST, Assessment, Protection
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.storage.stores.clients import shared_clients
 from threefold.workflows.status.collector import open_for_status, read_protection

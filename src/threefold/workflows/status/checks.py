@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.checks import Check, InStatus, reported, updated
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.monitoring.check_runner import attempt
 from threefold.operations.status.recent import RecentAnswers
 from threefold.workflows.clock import MAX_DIFFERENCE_S

@@ -36,10 +36,10 @@ from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.engine.undo.alerts.beacon import read_state
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.run_queue import run_queue_wait_s
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.machine.run_queue import run_queue_wait_s
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.monitoring.job_checks import JobRecords
 from threefold.operations.monitoring.site_faults import ask_archiver

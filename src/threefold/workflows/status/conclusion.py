@@ -14,7 +14,7 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.files_condition import with_lost_data
 from threefold.engine.health.judgement import Core, Surroundings, judge
 from threefold.engine.health.protection import Assessment, Protection
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.workflows.status.health import setup_of
 from threefold.workflows.status.left_out import ApplicationsSeen, without_measured

@@ -7,11 +7,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files.hold import check_hold, hold_file
-from threefold.engine.files.later_record import restore_left
+from threefold.engine.files.later.record import restore_left
+from threefold.engine.files.restoring.hold import check_hold, hold_file
 from threefold.engine.health.files_condition import Cause, SetCondition, WantedSet, agent_id, with_restore
 from threefold.kernel.errors import Refused
-from threefold.kernel.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity
 
 
 def wanted_sets(settings: Settings) -> tuple[WantedSet, ...]:

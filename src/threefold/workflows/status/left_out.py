@@ -13,7 +13,7 @@ from threefold.engine.health.checks import is_within
 from threefold.engine.health.left_out import LEFT_OUT, NOT_RECOGNISED, Coverage, LeftOut
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.status.recent import RecentAnswers
 from threefold.storage.files.set_stores import stored_sets
 from threefold.workflows.checks.coverage import OF_APPLICATIONS, OF_PROVIDERS, OF_SETS, survey

@@ -18,9 +18,9 @@ import psutil
 from threefold.assembly.bootstrap.alerts import heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.settings.sections import Settings
-from threefold.kernel.desk_protocol import STATE_FILE
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.threads import in_own_thread
+from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.protocols.desk_protocol import STATE_FILE
 from threefold.operations.upgrade import registration
 from threefold.storage.stores.beacons import decode_copies, list_beacons
 from threefold.storage.stores.fan_out import answers_before_deadline

@@ -18,9 +18,9 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.engine.failover.agent_beacon import SILENCE_S
 from threefold.engine.health.checks import reported
-from threefold.kernel.finding import Finding
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.words import sentence, together
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.words import sentence, together
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.stores.address import is_loopback

@@ -14,7 +14,7 @@ from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
 from threefold.engine.failover.switching.steps import Active, Switches
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.finding import Finding
+from threefold.kernel.output.finding import Finding
 from threefold.operations.monitoring.site_faults import of_standbys
 from threefold.operations.status.system_status import Sites
 from threefold.workflows.status.memory import StatusMemory

@@ -18,9 +18,9 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
-from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.parsing.time_text import read_moment, read_time_of_day
 from threefold.kernel.report import log_event
-from threefold.kernel.time_text import read_moment, read_time_of_day
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.service.notify import notify_ready
 from threefold.ui.web.server import check_address, run_public

@@ -6,7 +6,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from threefold.cli.shared import words
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold_crm.demo.two_sites import FailoverOutcome, SwitchMeasurements, TwoSites
 
 

@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from threefold.cli.shared import words
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold_crm.commands.demo.failover import failover_closing_note
 from threefold_crm.demo.incident_day import IncidentDay
 from threefold_crm.demo.incident_outcome import IncidentOutcome

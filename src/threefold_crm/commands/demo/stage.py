@@ -24,7 +24,7 @@ from threefold.cli.shared import words
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.terminal import Terminal
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.words import duration, size
+from threefold.kernel.output.words import duration, size
 from threefold_crm.demo.narrator import Narrator, Picture
 from threefold_crm.demo.outcome import DemoOutcome
 from threefold_crm.demo.world import PRIMARY, PROTECT, World

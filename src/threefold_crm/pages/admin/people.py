@@ -7,7 +7,7 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.cases import admin_queries
 from threefold_crm.model.errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import RECORD_TYPES

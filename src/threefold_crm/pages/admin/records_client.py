@@ -11,7 +11,7 @@ from typing import Final
 from urllib.parse import quote
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
-from threefold.kernel.http_client import Request, send
+from threefold.kernel.network.http_client import Request, send
 from threefold.ui.web.undo.backend import Json, Texts
 
 _TIMEOUT_S: Final = 20.0

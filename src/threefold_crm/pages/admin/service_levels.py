@@ -12,8 +12,8 @@ from typing import Any, Final
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.time_text import read_clock
-from threefold.kernel.words import exact_duration, sentence
+from threefold.kernel.output.words import exact_duration, sentence
+from threefold.kernel.parsing.time_text import read_clock
 from threefold_crm.clocks import policies
 from threefold_crm.clocks.sla import Office
 from threefold_crm.model.errors import Conflict, Invalid, Stale

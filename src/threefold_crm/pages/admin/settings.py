@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.model.errors import Invalid, InvalidValue, Stale
 from threefold_crm.model.written_numbers import read_whole
 from threefold_crm.pages.rendering import render

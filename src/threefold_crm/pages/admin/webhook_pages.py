@@ -9,7 +9,7 @@ from uuid import UUID
 from fastapi import APIRouter, Query, Request, Response
 from pydantic import BaseModel
 
-from threefold.kernel.words import plural, sentence
+from threefold.kernel.output.words import plural, sentence
 from threefold_crm.cases import admin_queries
 from threefold_crm.exchange import webhooks
 from threefold_crm.exchange.webhook_rules import ATTEMPTS, SIGNINGS

@@ -7,8 +7,8 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Depends, Request
 
-from threefold.kernel import desk_protocol
-from threefold.kernel.desk_protocol import Heartbeat, Sender
+from threefold.kernel.protocols import desk_protocol
+from threefold.kernel.protocols.desk_protocol import Heartbeat, Sender
 from threefold_crm.services import desk_of
 
 

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold_crm.datalog import bulk_history
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.pages.query_parameters import OptionalId, id_or_none

@@ -16,7 +16,7 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.time_text import read_moment
+from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.clocks import case_states
 from threefold_crm.datalog import bulk_history, timeline
 from threefold_crm.datalog.history import python_values

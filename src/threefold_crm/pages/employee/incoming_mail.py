@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold_crm.mail_in import accepted_lists, html_view, senders, set_aside, stored
 from threefold_crm.mail_in.filing import Outcome
 from threefold_crm.mail_in.mailbox import REPORT_INTERVAL_S

@@ -10,7 +10,7 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.words import plural, sentence
+from threefold.kernel.output.words import plural, sentence
 from threefold_crm.model import list_query, permissions
 from threefold_crm.model.errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import CASES, COMMON_FIELDS, LINKABLE, RECORD_TYPES, RecordType

@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 from threefold_crm.cases import numbers
 from threefold_crm.cases.numbers import WEEK, Figures
 from threefold_crm.clocks import policies

@@ -9,7 +9,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
 from threefold.kernel.errors import NotFound
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.model.errors import InvalidValue
 from threefold_crm.model.record_types import Field, FieldType
 from threefold_crm.model.validation import Writing, parse_text

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold_crm.mail_in import set_aside
 from threefold_crm.model import permissions
 from threefold_crm.model.list_query import ListQuery

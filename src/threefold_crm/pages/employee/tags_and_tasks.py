@@ -6,7 +6,7 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.list_query import Filter, ListQuery

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import NotFound
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid, InvalidValue
 from threefold_crm.pages.forms import id_in_path

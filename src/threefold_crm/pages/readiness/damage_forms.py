@@ -12,7 +12,7 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.model.errors import Invalid, Stale
 from threefold_crm.pages import forms
 from threefold_crm.pages.readiness import damage_typed

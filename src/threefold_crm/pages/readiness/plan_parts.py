@@ -8,7 +8,7 @@ from typing import Annotated, Final
 from fastapi import APIRouter, Depends, Request, Response
 
 from threefold.kernel.errors import NotFound
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold_crm.model.errors import Invalid
 from threefold_crm.pages import forms
 from threefold_crm.pages.readiness.plan_tabs import change, history_tab, render_tab

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Final
 
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
 from threefold_crm.model.money import money
 
 WHOLE: Final = 10_000  # 100% in hundredths of a percent

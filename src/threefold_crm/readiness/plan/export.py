@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from threefold.kernel.time_text import iso
+from threefold.kernel.parsing.time_text import iso
 from threefold_crm.readiness.plan import tables
 from threefold_crm.readiness.plan.contents import Entry, Plan, objectives_of, substitute_of
 from threefold_crm.readiness.plan.findings import findings_of

@@ -6,8 +6,8 @@ import re
 from fractions import Fraction
 from typing import Final
 
-from threefold.kernel.time_text import clean
-from threefold.kernel.words import exact_duration
+from threefold.kernel.output.words import exact_duration
+from threefold.kernel.parsing.time_text import clean
 from threefold_crm.model.errors import InvalidValue
 
 MAX_SECONDS: Final = 365 * 86_400

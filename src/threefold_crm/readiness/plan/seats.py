@@ -13,7 +13,7 @@ from uuid import UUID
 
 from psycopg import sql
 
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold_crm.clocks import case_states
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.record_types import CASES, RECORD_TYPES

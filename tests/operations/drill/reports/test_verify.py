@@ -17,8 +17,8 @@ from pypdf import PdfReader
 from tests.support.docs.pages import blocks
 from tests.support.service.command import Done, threefold, write_secret
 from tests.support.sites.drill_reports import MASTER, Machine, drill_result
-from threefold.kernel import keyfile
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto import keyfile
+from threefold.kernel.crypto.keys import Keyring
 from threefold.operations.drill.reports.files import FILE_NAMES, examine
 from threefold.operations.drill.reports.folder import read_report, write_report
 from threefold.operations.drill.reports.signing import Signer, public_keys_in

@@ -8,7 +8,7 @@ from tests.system.simulation.production.checker import Checker
 from tests.system.simulation.production.log import Log
 from tests.system.simulation.production.machine import SLOT, Link, Machine
 from tests.system.simulation.production.stores import KEYRING
-from threefold.engine.files import primary_link
+from threefold.engine.files.storing import primary_link
 from threefold.engine.guard.records import knowledge_of
 from threefold.engine.health.active_site import ActiveSite
 from threefold.engine.health.beacon import find_leader, read_leader

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.storage.memory import MemoryStore
 from threefold.engine.health import beacon
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.store import Unknown
 

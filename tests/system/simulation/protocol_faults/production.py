@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, patch
 
 from tests.system.simulation.production import sites
 from tests.system.simulation.protocol_faults.patching import patched
-from threefold.engine.files import primary_link
+from threefold.engine.files.storing import primary_link
 from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.production import standing
 from threefold.engine.production.standing import Role, Standing

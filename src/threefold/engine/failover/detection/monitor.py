@@ -39,10 +39,10 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.store_writes import StoreWrites
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.features import Feature, FeatureGate
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import nonce_from
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore
 
 _CLOCK_INTERVAL_S: Final = 0.25  # half of the longest step that the awake clock counts

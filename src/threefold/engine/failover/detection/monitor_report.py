@@ -21,8 +21,8 @@ from dataclasses import asdict, dataclass, field
 from enum import Enum
 from typing import Any, Final
 
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import DocumentFormat
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 
 PREFIX: Final = "beacons/sentinel-"
 _FORMAT: Final = DocumentFormat("beacon", marked=True)

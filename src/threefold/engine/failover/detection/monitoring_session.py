@@ -26,8 +26,8 @@ from psycopg.pq import TransactionStatus
 
 from threefold.engine.failover.detection.monitor_report import ServerCondition
 from threefold.engine.failover.detection.postgres_probe import FULL, STARTING, PostgresProbe
-from threefold.kernel.deadline import shut_down
-from threefold.kernel.words import first_line
+from threefold.kernel.network.deadline import shut_down
+from threefold.kernel.output.words import first_line
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.text_loader import with_text

@@ -29,7 +29,7 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.wake_up import request_wake_up
 from threefold.kernel.clock import Clock
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.majority import QUORUM
 from threefold.storage.stores.beacons import PREFIX as BEACONS
 from threefold.storage.stores.beacons import beacon_keys, decode_copies, list_beacons, read_beacon

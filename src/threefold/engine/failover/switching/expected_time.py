@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.engine.failover.switching.steps import StepKind, Switch, is_automatic
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 
 _WARM_S: Final = 2.0  # measured in docs/explanation/performance.md
 

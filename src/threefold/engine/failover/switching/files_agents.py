@@ -19,9 +19,9 @@ from typing import Final
 import psutil
 
 from threefold.engine.protect.agent_process import AgentProgram
-from threefold.kernel.child_process import start_child
 from threefold.kernel.clock import Clock
-from threefold.kernel.file_lock import is_locked, try_lock
+from threefold.kernel.disk.file_lock import is_locked, try_lock
+from threefold.kernel.process.child_process import start_child
 from threefold.kernel.report import Report
 
 _RESTART_PAUSE_S: Final = 3.0

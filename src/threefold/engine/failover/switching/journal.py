@@ -24,9 +24,9 @@ from threefold.engine.failover.switching.steps import (
     may_follow,
 )
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.sealed_document import nonce_from
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership

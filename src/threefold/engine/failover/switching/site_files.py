@@ -17,7 +17,7 @@ from threefold.engine.standby.files_copy import CopyState, FilesCopy
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files.choice import Moment
 
 _SUPERVISE_INTERVAL_S: Final = 1.0

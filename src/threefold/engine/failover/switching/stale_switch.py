@@ -20,8 +20,8 @@ from threefold.engine.failover.agent_beacon import BeaconWatch, read_agent
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import StepKind, Switch, is_automatic
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.storage.stores.store import ObjectStore
 

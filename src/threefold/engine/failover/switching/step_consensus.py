@@ -36,8 +36,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.engine.failover.switching.steps import Step, Switch, Switches, check_order, decode, key_of
+from threefold.kernel.crypto.keys import Keyring, outdated_key_file
 from threefold.kernel.errors import Damaged, UnknownMasterKey
-from threefold.kernel.keys import Keyring, outdated_key_file
 from threefold.storage.quorum.announcements import find_announcement
 from threefold.storage.quorum.constants import QUORUM, STORES
 from threefold.storage.quorum.membership import StoreReplacedError

@@ -26,10 +26,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Damaged, Refused
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sealed_document import DocumentFormat
 
 SWITCHES: Final = "switches"
 _FORMAT: Final = DocumentFormat("switch", sort_keys=True)

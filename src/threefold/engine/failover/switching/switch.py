@@ -41,11 +41,11 @@ from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.health.wake_up import request_wake_up
 from threefold.engine.recover.replay.start import Promoted
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report
-from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.claim import highest_claim
 from threefold.storage.quorum.driver import Driver

@@ -29,7 +29,7 @@ from threefold.engine.health.commit_wait import (
 from threefold.engine.recover.machine.requirements import LACKS
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.words import size
+from threefold.kernel.output.words import size
 
 # A planned switch waits until the standby has replayed the rest of the log: this much takes a second or two.
 _MAX_BEHIND_BYTES: Final = 256 * 2**20

@@ -9,7 +9,7 @@ from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.steps import StepKind, Switch
 from threefold.engine.failover.switching.switch_request import SwitchRequest
 from threefold.engine.recover.machine.requirements import LACKS
-from threefold.kernel.words import duration
+from threefold.kernel.output.words import duration
 
 QUIET_S: Final = 5.0  # most steps take less, and need no explanation
 STEP_TEXTS: Final = {

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.server.accepted_settings import setting_line
 
 # guc-file.l: a setting a line, its name in any case, with or without =; a quote within quotes is doubled or escaped.

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from threefold.engine.files.doubts import Doubts
-from threefold.engine.files.restore import Restored
+from threefold.engine.files.restoring.doubts import Doubts
+from threefold.engine.files.restoring.restore import Restored
 from threefold.engine.recover.folder.destination import (
     existing_parent,
     read_marker,

@@ -20,17 +20,17 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.doubts import doubts_of
-from threefold.engine.files.folder import followed_folders
-from threefold.engine.files.in_place import stored_as_folders
-from threefold.engine.files.later_placing import can_place_in
-from threefold.engine.files.later_record import remove_record
-from threefold.engine.files.mounts import mounted_within
-from threefold.engine.files.parents import guessed_parent_notes, is_recorded
-from threefold.engine.files.restore import Existing, Restored, restore_files
-from threefold.engine.files.retired import began_us, retired_sets
-from threefold.engine.files.source import excluding
-from threefold.engine.files.volumes import ends_with_container, is_volume
+from threefold.engine.files.later.placing import can_place_in
+from threefold.engine.files.later.record import remove_record
+from threefold.engine.files.reporting.retired import began_us, retired_sets
+from threefold.engine.files.restoring.doubts import doubts_of
+from threefold.engine.files.restoring.in_place import stored_as_folders
+from threefold.engine.files.restoring.parents import guessed_parent_notes, is_recorded
+from threefold.engine.files.restoring.restore import Existing, Restored, restore_files
+from threefold.engine.files.sources.folder import followed_folders
+from threefold.engine.files.sources.mounts import mounted_within
+from threefold.engine.files.sources.source import excluding
+from threefold.engine.files.sources.volumes import ends_with_container, is_volume
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse
 from threefold.engine.recover.files.later_sets import LaterSets, has_usable_root
 from threefold.engine.recover.folder.destination import (
@@ -43,11 +43,11 @@ from threefold.engine.recover.folder.destination import (
 from threefold.engine.recover.reuse.old_sets import inside, set_aside_differing
 from threefold.engine.recover.reuse.other_files import aside_folder
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
-from threefold.kernel.words import plural
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.server.folders import links
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment

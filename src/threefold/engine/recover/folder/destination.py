@@ -25,12 +25,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.volumes import ends_with_container
+from threefold.engine.files.sources.volumes import ends_with_container
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS, PROMOTED, REPLAYING
-from threefold.kernel.atomic_file import owner_of, replace_file
+from threefold.kernel.disk.atomic_file import owner_of, replace_file
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.kernel.folders import sync_folder
-from threefold.kernel.user_shell import as_owner
+from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import Account, find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import chown_tree

@@ -16,8 +16,8 @@ from typing import Final
 
 import psutil
 
+from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import BadInput
-from threefold.kernel.file_lock import try_lock
 
 _POLL_S: Final = 0.01
 _KILL_S: Final = 5.0

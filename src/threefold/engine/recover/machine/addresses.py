@@ -10,7 +10,7 @@ from typing import Final
 
 from threefold.engine.recover.machine.clusters import cluster_on
 from threefold.kernel.errors import BadInput
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.binaries import Account
 
 _WILDCARDS: Final = {"*": ("0.0.0.0", "::")}  # noqa: S104 - as in PostgreSQL's setting

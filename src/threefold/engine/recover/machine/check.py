@@ -17,7 +17,7 @@ from threefold.engine.recover.machine.requirements import Effect, Lack, database
 from threefold.engine.recover.machine.sort_changes import Change, change_of
 from threefold.engine.recover.machine.sort_probe import measure_here
 from threefold.kernel.errors import BadInput
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Binaries
 from threefold.storage.vault.server_record import Collation, ServerRecord
 

@@ -16,7 +16,7 @@ from typing import Final
 from threefold.engine.recover.conf_files.settings_files import of_file, parse
 from threefold.engine.recover.folder.destination import MARKER
 from threefold.kernel.errors import Refused
-from threefold.kernel.user_shell import calling_shell
+from threefold.kernel.output.user_shell import calling_shell
 from threefold.postgres.server.postmaster import postmaster_of
 
 RULE_FILES: Final = {"hba_file": "pg_hba.conf", "ident_file": "pg_ident.conf"}

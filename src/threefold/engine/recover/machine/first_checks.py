@@ -11,8 +11,8 @@ from pathlib import Path
 from threefold.engine.recover.folder.destination import Destination, existing_parent, read_marker
 from threefold.engine.recover.folder.reservation import is_reserved
 from threefold.engine.recover.machine.addresses import check_addresses
+from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.file_lock import try_lock
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account, account
 from threefold.postgres.wal.layout import parse_segment_name

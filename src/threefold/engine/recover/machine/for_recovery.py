@@ -16,7 +16,7 @@ from typing import Final
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.requirements import other_processor
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.server_record import ServerRecord
 
 _OTHER_MACHINE: Final = "add --for-other-machine if the old server's container image or system will run the folder"

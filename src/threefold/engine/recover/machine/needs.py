@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from threefold.engine.recover.machine import packages
 from threefold.engine.recover.machine.packages import Installer
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
 

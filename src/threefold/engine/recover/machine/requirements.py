@@ -14,8 +14,8 @@ from typing import Final
 from threefold.engine.recover.machine import packages
 from threefold.engine.recover.machine.needs import extensions_in_use, listed, locales_in_use, preloaded_libraries
 from threefold.engine.recover.machine.packages import Installer
-from threefold.kernel.sql_text import identifier
-from threefold.kernel.words import plural
+from threefold.kernel.output.sql_text import identifier
+from threefold.kernel.output.words import plural
 from threefold.postgres.build import BUILD_OPTIONS
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.sql_text import plain_literal
+from threefold.kernel.output.sql_text import plain_literal
 from threefold.postgres.binaries import Binaries
 from threefold.postgres.collations import create_collation, digests_query
 from threefold.postgres.server.process import Server

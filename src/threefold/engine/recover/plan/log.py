@@ -9,8 +9,8 @@ from typing import Final, Protocol
 
 from threefold.engine.recover.plan.partial_log import read_partial_log
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, NotFound
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_no, segment_start
 from threefold.storage.quorum.entry_cache import EntryCache

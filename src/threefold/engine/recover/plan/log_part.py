@@ -14,7 +14,7 @@ from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.recover.plan.targets import Position, Target, Time
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.time_text import iso
+from threefold.kernel.parsing.time_text import iso
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
 

@@ -18,8 +18,8 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import History, parse_history
 from threefold.storage.quorum import object_keys

@@ -28,7 +28,7 @@ from threefold.engine.recover.plan.single_moments import gap_error, single_at
 from threefold.engine.recover.plan.targets import Immediate, Latest, Pinned, Position, RestorePoint, Target, Time
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.time_text import iso
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.timeline import contains, parse_history, timeline_at
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original

@@ -10,8 +10,8 @@ from datetime import datetime, timedelta
 
 from threefold.engine.recover.plan.targets import Pinned, Position, Target, Time
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.time_text import iso
-from threefold.kernel.words import moment
+from threefold.kernel.output.words import moment
+from threefold.kernel.parsing.time_text import iso
 from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original

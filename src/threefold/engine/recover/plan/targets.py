@@ -11,10 +11,10 @@ import re
 from dataclasses import dataclass
 from datetime import datetime
 
-from threefold.kernel import time_text
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.text_file import stripped
+from threefold.kernel.parsing import time_text
+from threefold.kernel.parsing.text_file import stripped
 
 _HINT = (
     f"write latest, an LSN (16/B374D848), a time with its zone ({time_text.EXAMPLE}), name:NAME, pin:NAME, or immediate"

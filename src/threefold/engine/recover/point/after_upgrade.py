@@ -7,10 +7,10 @@ from typing import Final
 
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.point.protected_server import LeaderReport
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, NotFound, Refused
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.notes import Doubt, InResult
+from threefold.kernel.output.notes import Doubt, InResult
 from threefold.postgres.binaries import Binaries
 from threefold.storage.quorum.upgrade_notice import find_notice
 from threefold.storage.stores.store import ObjectStore

@@ -17,7 +17,7 @@ from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.notes import Doubt, FilesDoubt, InResult
+from threefold.kernel.output.notes import Doubt, FilesDoubt, InResult
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import DRAINED, concerns

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from threefold.engine.recover.plan.histories import HistoryChoice
 from threefold.kernel.errors import Refused
-from threefold.kernel.words import plural, size
+from threefold.kernel.output.words import plural, size
 
 _WIDTH: Final = 72  # an error indents its hint
 _INDENT: Final = " " * 5

@@ -17,8 +17,8 @@ from threefold.engine.recover.plan.replay_plan import choose
 from threefold.engine.recover.plan.targets import Immediate, Latest
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.timed_records import commit_times
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary

@@ -24,9 +24,9 @@ from threefold.engine.recover.point.protected_server import LeaderReport, Protec
 from threefold.engine.recover.point.restore_points import find_restore_point
 from threefold.engine.recover.point.stored_histories import StoredHistories, read_open_fork
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.notes import Doubt
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.notes import Doubt
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.manifest import Summary

@@ -17,8 +17,8 @@ from threefold.engine.recover.wal.wal_files import scan_log
 from threefold.engine.recover.wal.wal_scan import RESTORE_POINT
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timed_records import timed
 from threefold.storage.vault.manifest import Summary

@@ -14,7 +14,7 @@ from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.point.protected_server import LeaderReport
 from threefold.engine.recover.wal.stop_point import StopPoint
-from threefold.kernel.notes import Doubt, FilesDoubt
+from threefold.kernel.output.notes import Doubt, FilesDoubt
 
 
 @dataclass(frozen=True, slots=True)

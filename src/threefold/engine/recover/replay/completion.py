@@ -21,8 +21,8 @@ from threefold.engine.recover.replay.replay_control import for_replay, limits_of
 from threefold.engine.recover.wal import wal_scan
 from threefold.engine.recover.wal.restored_wal import Horizon
 from threefold.engine.recover.wal.stop_point import StopPoint, cut, find_stop_point
-from threefold.kernel.folders import sync_folder
-from threefold.kernel.progress import Progress
+from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.control import LIMITS
 from threefold.postgres.wal.database_records import COPY_DATABASE, CREATE_DATABASE
 from threefold.postgres.wal.record_search import WholeRecord

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.snapshot.file_writer import sync_paths
-from threefold.kernel.memory import free_memory_bytes
+from threefold.kernel.machine.memory import free_memory_bytes
 
 LONG_LOG_BYTES: Final = 64 * 2**20  # for a shorter log, the restart would cost more than the settings save
 _MB: Final = 2**20

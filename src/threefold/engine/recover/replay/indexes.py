@@ -21,9 +21,9 @@ from threefold.engine.recover.machine.needs import with_databases
 from threefold.engine.recover.machine.requirements import Effect
 from threefold.engine.recover.machine.sort_changes import Change, change_of, only_version_differs
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.notes import InResult
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import plural
+from threefold.kernel.output.notes import InResult
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural
 from threefold.postgres import text_indexes
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser

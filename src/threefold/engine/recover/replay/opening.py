@@ -35,7 +35,7 @@ from threefold.engine.recover.wal.feed import WalFeed
 from threefold.engine.recover.wal.restored_wal import RestoredWal
 from threefold.engine.recover.wal.stop_point import shown
 from threefold.kernel.clock import Clock
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.server import copied_sequences, unlogged_sequences
 from threefold.postgres.server.control import read_control
 from threefold.postgres.server.process import Server

@@ -19,7 +19,7 @@ from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.replay.start import Promoted, ended_early
 from threefold.engine.recover.wal.feed import WalFeed
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import history_name

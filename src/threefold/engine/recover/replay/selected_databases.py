@@ -25,7 +25,7 @@ from threefold.engine.recover.replay.replay_control import with_identifier
 from threefold.engine.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, database_of, number_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.storage.vault.chunk_store import Vault

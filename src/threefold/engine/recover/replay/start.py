@@ -19,7 +19,7 @@ from threefold.engine.recover.folder.destination import write_durably
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history

@@ -18,7 +18,7 @@ from threefold.engine.recover.plan.replay_plan import usable_snapshots
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.kernel.errors import Damaged, NotFound, Refused
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.time_text import iso
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, parse_segment_name, records
 from threefold.postgres.wal.timed_records import TimedKind, timed_backwards
 

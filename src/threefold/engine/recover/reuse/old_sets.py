@@ -12,9 +12,9 @@ from datetime import datetime
 from itertools import zip_longest
 from pathlib import Path
 
-from threefold.engine.files.holes import FileNamer, chunks_of
-from threefold.engine.files.sweep import Entry, Excluded, Surplus, entries_below, paired, remove_surplus
-from threefold.kernel.progress import Progress
+from threefold.engine.files.restoring.sweep import Entry, Excluded, Surplus, entries_below, paired, remove_surplus
+from threefold.engine.files.sources.holes import FileNamer, chunks_of
+from threefold.kernel.output.progress import Progress
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.version import Kind, Version

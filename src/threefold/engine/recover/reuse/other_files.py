@@ -15,7 +15,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files.sweep import Surplus, remove_surplus
+from threefold.engine.files.restoring.sweep import Surplus, remove_surplus
 from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.snapshot.comparison import Matches
 from threefold.storage.vault.manifest import File

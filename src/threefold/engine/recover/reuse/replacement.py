@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.restore_result import Listing
+from threefold.engine.files.restoring.result import Listing
 from threefold.engine.recover.folder.destination import Destination, disk_errors, existing_parent
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
@@ -31,7 +31,7 @@ from threefold.engine.recover.wal.stop_point import find_stop_point
 from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.kernel.errors import BadInput
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold.postgres.server.folders import set_writable
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history

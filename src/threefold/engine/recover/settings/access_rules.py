@@ -18,8 +18,8 @@ from urllib.parse import unquote
 
 from threefold.engine.recover.conf_files.settings_files import own_rules
 from threefold.engine.recover.folder.destination import write_durably
-from threefold.kernel.notes import Detail
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.server_record import HBA, IDENT, HbaRule, IdentMapping, ServerRecord
 
 _WRITTEN: Final = "# Written by threefold recover, from the rules that the primary had.\n"

@@ -24,8 +24,8 @@ from threefold.engine.recover.settings.isolation import (
 from threefold.engine.recover.settings.original_server import Decision, decide, decide_again
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.notes import Detail
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 

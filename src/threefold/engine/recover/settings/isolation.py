@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.single_user import SingleUser
 
 WORKERS_OFF: Final = {"max_logical_replication_workers": "0"}

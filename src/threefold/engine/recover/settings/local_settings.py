@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Final
 
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.output.sql_text import setting_list
 
 PRELOADS: Final = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
 _SOCKET_FOLDERS: Final = ("/var/run/postgresql", "/tmp")  # noqa: S108 - Debian's default and PostgreSQL's own

@@ -16,13 +16,13 @@ from threefold.engine.recover.conf_files.overrides import SEVERED
 from threefold.engine.recover.plan.log import LogExtent
 from threefold.engine.recover.plan.targets import Immediate, Latest, Target, Time
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.notes import Detail
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.timeline import History, contains, parse_history, timeline_at
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.parts import line_of, part_of, timeline_of

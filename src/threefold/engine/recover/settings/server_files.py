@@ -38,9 +38,9 @@ from threefold.engine.recover.settings.machine import (
     usable_for_sockets,
 )
 from threefold.kernel.errors import BadInput, Damaged
-from threefold.kernel.memory import memory_bytes
-from threefold.kernel.progress import Progress
-from threefold.kernel.sql_text import setting_list
+from threefold.kernel.machine.memory import memory_bytes
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server

@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.bulk_file import BulkFile, aligned_buffer, allocate
-from threefold.kernel.cores import compute_threads
+from threefold.kernel.disk.bulk_file import BulkFile, aligned_buffer, allocate
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Damaged
-from threefold.kernel.folders import sync_folder
-from threefold.kernel.progress import Progress
+from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
 from threefold.storage.vault.manifest import File

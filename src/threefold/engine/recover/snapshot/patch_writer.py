@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import File, Manifest
 from threefold.storage.vault.patches import Patch

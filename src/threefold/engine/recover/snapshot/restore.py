@@ -22,7 +22,7 @@ from threefold.engine.recover.folder.destination import MARKER, Destination, dis
 from threefold.engine.recover.snapshot.comparison import Matches, chunks_of, compare
 from threefold.engine.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files
 from threefold.engine.recover.snapshot.patch_writer import write_patches
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import Manifest

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.kernel.finding import Finding, Severity
-from threefold.kernel.finding_format import json_fields
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding_format import json_fields
 
 _COPY: Final = "copy-"
 

@@ -25,9 +25,9 @@ from threefold.engine.recover.verification.findings import (
     unrestorable,
 )
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.finding import Finding
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.progress import Progress
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key

@@ -13,15 +13,15 @@ from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
 from typing import Final
 
-from threefold.engine.files.restore_result import Listing
+from threefold.engine.files.restoring.result import Listing
 from threefold.engine.recover.verification.findings import (
     bad_copy,
     unrestorable,
 )
 from threefold.engine.recover.verification.verify import VerifiedSet, VerifyReport
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import plural
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.journal import Slot

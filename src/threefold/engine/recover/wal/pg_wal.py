@@ -15,8 +15,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Damaged
-from threefold.kernel.folders import sync_folder
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
 from threefold.postgres.wal.layout import parse_segment_name, segment_name, segment_no

@@ -18,8 +18,8 @@ from threefold.engine.recover.wal.pg_wal import WalFiles, refuse_early_end, refu
 from threefold.engine.recover.wal.target_watch import TargetWatch
 from threefold.engine.recover.wal.wal_scan import Piece, WalScan
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress, Progress
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.progress import NoProgress, Progress
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.manifest import Summary

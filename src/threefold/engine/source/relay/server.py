@@ -25,7 +25,7 @@ from threefold.engine.source.relay.forwarding import Forwarding
 from threefold.engine.source.session import Session, cancel_all, message_of, on_copy, on_source
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 HOST_PREFIX: Final = "@threefold-source-"
 _PORT: Final = 5432

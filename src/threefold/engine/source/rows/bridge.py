@@ -24,7 +24,7 @@ from threefold.engine.source.rows.reshape import reshape
 from threefold.engine.source.schema import enums
 from threefold.engine.source.session import Session, is_transient, on_copy, on_source
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 _MIN_MESSAGES: Final = 5000  # a restart of the worker costs more than this many changes
 

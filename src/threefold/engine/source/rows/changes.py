@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from threefold.engine.source.rows.pgoutput import Decoder, Message, RowChange
 from threefold.engine.source.session import Session
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 
 async def peek(

@@ -18,7 +18,7 @@ from threefold.engine.source.rows.snapshot import SourceSnapshot, TableChanging,
 from threefold.engine.source.session import Session
 from threefold.engine.source.state import TrackedTable
 from threefold.engine.source.subscription import Subscription
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 _MAX_TOUCHED_ROWS: Final = 200_000
 

@@ -16,7 +16,7 @@ from threefold.engine.source.rows.snapshot import SourceSnapshot, TableChanging
 from threefold.engine.source.session import Session
 from threefold.engine.source.state import TrackedTable
 from threefold.engine.source.subscription import Subscription
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 _STAGE: Final = "pg_temp.stage"
 _BUFFER_BYTES: Final = 2**17

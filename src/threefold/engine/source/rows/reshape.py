@@ -12,7 +12,7 @@ from threefold.engine.source.schema.columns import add_column
 from threefold.engine.source.schema.renames import rename_table
 from threefold.engine.source.session import Session
 from threefold.engine.source.state import TrackedTable
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 
 async def reshape(source: Session, copy: Session, config: SourceConfig, table: TrackedTable, sent: SentTable) -> bool:

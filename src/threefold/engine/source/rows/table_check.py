@@ -18,7 +18,7 @@ from threefold.engine.source.session import Session, is_transient, message_of
 from threefold.engine.source.state import TrackedTable
 from threefold.engine.source.subscription import Subscription, catch_up, slot_status
 from threefold.kernel.clock import Clock
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.kernel.report import Report
 
 _SNAPSHOT_USE_S: Final = 10.0  # after this time, no further table begins

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from threefold.engine.source.catalog import Column, Table
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 
 def add_column(table: str, name: str, type_name: str, missing: str | None, collation: str = "") -> str:

@@ -15,7 +15,7 @@ from threefold.engine.source.schema.archive import DumpEntry, entries
 from threefold.engine.source.session import APPLICATION, Session
 from threefold.engine.source.yielding import yielding
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.conninfo import checked_conninfo
 
 _APPLICATION: Final = f"{APPLICATION} pg_dump"

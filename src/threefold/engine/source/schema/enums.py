@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.session import Session
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 
 async def read(session: Session, config: SourceConfig) -> dict[str, list[str]]:

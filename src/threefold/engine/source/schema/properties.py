@@ -8,7 +8,7 @@ from importlib.resources import files
 
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.session import Session
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 
 @dataclass(frozen=True, slots=True)

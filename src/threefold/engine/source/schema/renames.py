@@ -6,7 +6,7 @@ from threefold.engine.source import catalog, state
 from threefold.engine.source.catalog import Table
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.session import Session
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 
 def spare_name(number: int) -> str:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.session import Session
-from threefold.kernel.sql_text import identifier, literal, setting_list
+from threefold.kernel.output.sql_text import identifier, literal, setting_list
 
 _MARK: Final = "copied by threefold source"
 _PROVIDER: Final = "^(rds_|rds[a-z]*admin$|cloudsql|alloydb|azure_|azuresu$|neon_|cloud_admin$|supabase_|_aiven)"

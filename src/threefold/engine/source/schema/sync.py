@@ -19,8 +19,8 @@ from threefold.engine.source.schema.dump import dump_copy, dump_source
 from threefold.engine.source.schema.objects import Equivalents, SchemaPass, SourceSchema
 from threefold.engine.source.schema.renames import rename_all
 from threefold.engine.source.session import Session
+from threefold.kernel.output.sql_text import literal
 from threefold.kernel.report import Report
-from threefold.kernel.sql_text import literal
 
 _MAX_PASSES: Final = 6
 _MAX_LOGGED: Final = 5

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from threefold.engine.health.beacon import check_key_file
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.storage.stores.beacons import decode_copies, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ObjectStore, Unknown

@@ -18,8 +18,8 @@ from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader,
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.undo.alerts.primary_end import PrimaryEnd
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.storage.quorum.bundles import read_bundles

@@ -26,12 +26,12 @@ from threefold.engine.undo.log.scanner import LogScanner
 from threefold.engine.undo.results import AuditEntry
 from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.machine_id import this_machine
-from threefold.kernel.metrics import Metric
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.machine.machine_id import this_machine
+from threefold.kernel.output.metrics import Metric
+from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.report import Report
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.stores.store import ObjectStore

@@ -21,8 +21,8 @@ from threefold.engine.undo.names import choose_table
 from threefold.engine.undo.results import ChangeList, ChangeSummary
 from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_counts import CountedTransaction
 

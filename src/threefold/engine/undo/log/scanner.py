@@ -18,7 +18,7 @@ from typing import Final
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap import HeapDecoder, PositionFinder, XidMark, precedes, to_datetime, to_microseconds
 from threefold.postgres.wal.heap_events import FileCreated, HeapEvent, LockEvent, RowEvent, TransactionEnd

@@ -17,10 +17,10 @@ from threefold.engine.undo.losses.fork import Fork, fork_of_timelines, fork_of_w
 from threefold.engine.undo.losses.tally import LossTally
 from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import NoProgress
+from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.history import EarlierPart

@@ -16,8 +16,8 @@ from threefold.engine.undo.losses.count import read_names
 from threefold.engine.undo.losses.fork import Fork
 from threefold.engine.undo.losses.tally import LossTally
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.storage.quorum.parts import line_of

@@ -37,7 +37,7 @@ from threefold.engine.undo.session import Session, error_text
 from threefold.engine.undo.tables import NotFetched
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
-from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.postgres.binaries import Binaries
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server

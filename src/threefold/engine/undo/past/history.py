@@ -21,7 +21,7 @@ from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.tables import Table
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
 
 MAX_VERSIONS: Final = 1000

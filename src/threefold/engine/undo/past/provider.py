@@ -18,11 +18,11 @@ from threefold.engine.undo.past.copy import Login, PastCopy, SnapshotPending
 from threefold.engine.undo.past.folder import create_folder, remove_abandoned
 from threefold.engine.undo.tables import NotFetched
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, NotFound, Refused
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
-from threefold.kernel.time_text import iso
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.binaries import Binaries
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault

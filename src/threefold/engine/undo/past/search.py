@@ -16,7 +16,7 @@ from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.session import Session
 from threefold.engine.undo.tables import Heap, Table, shortened
 from threefold.kernel.errors import BadInput
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 
 _MAX_CHARACTERS: Final = 200
 # The planner expects many matches and an early end at the LIMIT, so it would not start workers for a large table.

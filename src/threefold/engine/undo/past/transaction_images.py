@@ -19,7 +19,7 @@ from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.session import Session
 from threefold.engine.undo.tables import Catalog, Heap, Table
 from threefold.kernel.errors import Refused
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal.heap_events import LockEvent
 
 

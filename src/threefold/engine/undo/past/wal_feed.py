@@ -8,7 +8,7 @@ from pathlib import Path
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.wal.pg_wal import create, publish, split
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Account
 from threefold.postgres.wal.layout import PAGE_BYTES, segment_name
 from threefold.postgres.wal.tablespace_records import keep_tablespaces_inside

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Final
 
 from threefold.engine.undo.tables import INTEGERS, Column
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 _DIGITS_ONLY: Final = "DGINRTV"  # type categories: times, geometry, addresses, numbers, ranges, intervals, bits
 _NEVER: Final = frozenset({"pg_catalog.bytea", "pg_catalog.bool", "pg_catalog.tsvector"})

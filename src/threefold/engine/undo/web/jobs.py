@@ -21,7 +21,7 @@ from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.engine.undo.web.queries import Query, parse_query, run_query
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
-from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.report import Report
 from threefold.ui.web.undo.backend import Json, Texts
 

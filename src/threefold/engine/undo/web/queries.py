@@ -25,8 +25,8 @@ from threefold.engine.undo.results import (
 from threefold.engine.undo.role_login import RoleLogin
 from threefold.engine.undo.service import RecordsService
 from threefold.kernel.errors import BadInput
-from threefold.kernel.progress import Progress
-from threefold.kernel.zones import check_not_repeated
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.zones import check_not_repeated
 from threefold.ui.web.undo.view import MAX_ROWS
 
 JobKind = Literal["changes", "find", "history", "undo", "restore"]

@@ -15,17 +15,17 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from threefold.engine.files.browse import entries
-from threefold.engine.files.folder import followed_folders
-from threefold.engine.files.in_place import live_root, version_at, with_folders
-from threefold.engine.files.referenced_set import ReferencedSet
-from threefold.engine.files.references import Fault, Folder, Reference
-from threefold.engine.files.restore import restore_files
+from threefold.engine.files.restoring.browse import entries
+from threefold.engine.files.restoring.in_place import live_root, version_at, with_folders
+from threefold.engine.files.restoring.restore import restore_files
+from threefold.engine.files.rows.referenced_set import ReferencedSet
+from threefold.engine.files.rows.references import Fault, Folder, Reference
+from threefold.engine.files.sources.folder import followed_folders
 from threefold.engine.health.database_pattern import is_pattern
 from threefold.engine.undo.results import FileRow, FilesReport, FileState
 from threefold.engine.undo.write.returned_files import Returned
 from threefold.kernel.errors import NotFound, ThreefoldError
-from threefold.kernel.progress import Progress
+from threefold.kernel.output.progress import Progress
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment, as_tree
 from threefold.storage.files.version import Kind, Version, shown

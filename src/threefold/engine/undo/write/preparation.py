@@ -18,7 +18,7 @@ from threefold.engine.undo.write.rights import check_rights
 from threefold.engine.undo.write.stage import Stage, in_order, link
 from threefold.engine.undo.write.trigger_source import is_log
 from threefold.engine.undo.write.triggers import log_notes
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from threefold.engine.files.referenced_set import ReferencedSet
-from threefold.engine.files.references import Reference, batches, normalised, read_only
-from threefold.engine.files.row_databases import has_tables
+from threefold.engine.files.rows.databases import has_tables
+from threefold.engine.files.rows.referenced_set import ReferencedSet
+from threefold.engine.files.rows.references import Reference, batches, normalised, read_only
 from threefold.engine.health.database_pattern import is_pattern, prefix_of
 from threefold.engine.undo.session import Session
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable

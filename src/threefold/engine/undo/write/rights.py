@@ -10,7 +10,7 @@ from threefold.engine.undo.merge import DELETED, INSERTED, UPDATED
 from threefold.engine.undo.role_login import LacksPrivileges
 from threefold.engine.undo.session import Session
 from threefold.engine.undo.tables import Table
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 # Locking a row needs UPDATE, and so does the correction of a returned row.
 _NEEDED: Final = {

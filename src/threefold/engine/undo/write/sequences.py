@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from threefold.engine.undo.session import Session
 from threefold.engine.undo.tables import INTEGERS
 from threefold.engine.undo.write.stage import Stage, among
-from threefold.kernel.sql_text import literal
+from threefold.kernel.output.sql_text import literal
 
 _SEQUENCES: Final = """
     SELECT attname, seqrelid::regclass::text, seqmax, has_sequence_privilege(seqrelid, 'UPDATE'),

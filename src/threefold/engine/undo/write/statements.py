@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from threefold.engine.undo.merge import AS_AFTER, AS_BEFORE, DELETED, NEWER, UNCHANGED
 from threefold.engine.undo.write.stage import Stage, among, cascades
-from threefold.kernel.sql_text import identifier, literal
+from threefold.kernel.output.sql_text import identifier, literal
 
 
 def column_states(stage: Stage) -> str:

@@ -15,7 +15,7 @@ from threefold.engine.undo.results import Outcome
 from threefold.engine.undo.write import statements
 from threefold.engine.undo.write.live_rows import LiveRows, old_values
 from threefold.engine.undo.write.stage import Batch, Stage, among
-from threefold.kernel.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier
 
 _ATTEMPTS: Final = 5  # each leaves out the rows that failed in the one before
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
-from threefold.kernel.keys import Keyring
 from threefold.operations.drill.reports.chain import fork_warning
 from threefold.operations.drill.reports.files import Files, examine
 from threefold.operations.drill.reports.folder import read_report, report_folders, write_report

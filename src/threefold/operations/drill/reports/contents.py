@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.kernel.words import size
+from threefold.kernel.output.words import size
 from threefold.operations.drill.criteria import CRITERIA
 from threefold.operations.drill.reports.summary import Link, Summary
 from threefold.operations.drill.reports.wording import UNKNOWN, moment, money, number, seconds, trend

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.text_file import cannot_read
+from threefold.kernel.parsing.text_file import cannot_read
 from threefold.operations.drill.reports.files import FILE_NAMES, Files
 from threefold.operations.drill.reports.summary import number_of
 

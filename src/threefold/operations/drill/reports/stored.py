@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring
 from threefold.operations.drill.reports.files import Files, pack, unpack
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.drill.reports.summary import Summary, drill_id_of, number_of

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
-from threefold.kernel.words import plural
+from threefold.kernel.output.words import plural
 from threefold.operations.drill.reports import chain
 from threefold.operations.drill.reports.archive import ReportArchive
 from threefold.operations.drill.reports.chain import Problem

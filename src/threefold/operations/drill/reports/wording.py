@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from threefold.kernel.words import exact_duration, plural
+from threefold.kernel.output.words import exact_duration, plural
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.drill.reports.summary import Summary
 

@@ -6,9 +6,9 @@ wrapped keys of version 1.
 
 from __future__ import annotations
 
-from threefold.kernel import wrapped_keys
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, UnknownMasterKey
-from threefold.kernel.keys import Keyring
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind, claimed_log
 from threefold.storage.quorum.store_status import Format

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, ThreefoldError, UnknownMasterKey
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
-from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.upkeep.hidden.authenticity import verify
 from threefold.operations.upkeep.hidden.rules import Authentic, contents
 from threefold.storage.stores.object_version import History, Version

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
-from threefold.kernel import wrapped_keys
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener, UnsuitedOpener
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
-from threefold.kernel.keys import Keyring
-from threefold.kernel.wrapped_keys import Opener, UnsuitedOpener
 from threefold.operations.upkeep.hidden.authenticity import format_in, header_in
 from threefold.operations.upkeep.hidden.rules import contents, from_moment
 from threefold.storage.quorum import object_keys

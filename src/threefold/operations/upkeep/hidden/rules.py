@@ -20,8 +20,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from threefold.kernel import wrapped_keys
-from threefold.kernel.keys import Keyring
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
 from threefold.storage.quorum.objects import Header
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_in
 from threefold.storage.quorum.parts import part_of

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from datetime import datetime
 
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.output.progress import Progress
 from threefold.operations.upkeep.hidden import master_keys
 from threefold.operations.upkeep.hidden.key_repair import StoreOutcome
 from threefold.operations.upkeep.hidden.master_keys import Identity

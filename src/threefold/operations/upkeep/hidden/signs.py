@@ -13,8 +13,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from threefold.kernel.crypto.wrapped_keys import describe
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
-from threefold.kernel.wrapped_keys import describe
 from threefold.operations.upkeep.hidden.rules import contents, is_untouched
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig

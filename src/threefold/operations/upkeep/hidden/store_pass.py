@@ -15,10 +15,10 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
-from threefold.kernel import wrapped_keys
-from threefold.kernel.keys import Keyring
-from threefold.kernel.progress import Progress
-from threefold.kernel.words import plural
+from threefold.kernel.crypto import wrapped_keys
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural
 from threefold.operations.upkeep.hidden import rules
 from threefold.operations.upkeep.hidden.authenticity import format_in, header_in, segment_header
 from threefold.operations.upkeep.hidden.key_repair import KeyRepair, StoreOutcome

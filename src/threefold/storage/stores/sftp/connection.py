@@ -20,7 +20,7 @@ from typing import Final
 import asyncssh
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.tcp import discard_on_close, inode_of
+from threefold.kernel.network.tcp import discard_on_close, inode_of
 from threefold.storage.stores.connections import CONNECTIONS, seconds_since
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.failures import CLOSED, NO_SFTP_HINT, SILENT, SftpFailure, WrongServer

@@ -15,7 +15,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse, RedirectResponse
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold.ui.web.undo import view
 from threefold.ui.web.undo.backend import Json, LoginBackend, RecordsBackend, Texts
 

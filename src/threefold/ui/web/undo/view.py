@@ -6,7 +6,7 @@ import re
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from threefold.kernel.words import sentence
+from threefold.kernel.output.words import sentence
 from threefold.ui.web.undo.backend import Json
 
 
