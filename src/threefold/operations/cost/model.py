@@ -1,4 +1,4 @@
-"""The expected cost of a year, in the categories of the paper (section V, challenge B). Pure.
+"""Estimates the cost of a year of protection, in three categories. Pure.
 
 - *Starting*: the setup and the requests of the first snapshot, divided by a number of years.
 - *Running*: processing (machines), storage, requests, transfer.

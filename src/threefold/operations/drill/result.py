@@ -24,7 +24,11 @@ class Participant:
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """Content 1. ``plan``: the drill plan's name. ``plan_version``, ``approved_by``: of the recovery plan; "": none."""
+    """What a drill covered, and under which plans.
+
+    ``plan`` is the name of the drill's plan. ``plan_version`` and ``approved_by`` belong to the recovery plan, and are
+    empty without one.
+    """
 
     system: str
     plan: str = "default"
@@ -43,8 +47,9 @@ class Scope:
 
 @dataclass(frozen=True, slots=True)
 class Criteria:
-    """Content 2, fixed at ``set_at``, before the first step. ``source``: where the objectives come from.
+    """What a drill must achieve to pass. It is fixed at ``set_at``, before the first step.
 
+    ``source``: where the objectives come from.
     ``rto_seconds``, ``rpo_seconds``: None if no objective is set. ``checks``: the other criteria, as sentences.
     ``command``, ``url``: the plan's checks of the application; "": none.
     """
@@ -74,8 +79,9 @@ class Estimate:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """Content 4. ``output``: what the step printed; ``sha256``: of ``output`` in UTF-8.
+    """One timed step of a drill, with its output as evidence.
 
+    ``sha256``: the hash of ``output`` in UTF-8.
     ``not_passed``: the names of its checks that failed or could not be made.
     """
 
@@ -98,7 +104,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """Content 5: a part of the recovery time."""
+    """A part of the recovery time."""
 
     name: str  # stable: plan, restore, wal, replay, files, application
     title: str
@@ -107,7 +113,7 @@ class Phase:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Content 5: the time to recover the database and the files, as estimated before the drill and as measured.
+    """The time to recover the database and the files, as estimated before the drill and as measured.
 
     ``estimated`` follows from ``sizes`` and the ``rates`` of earlier drills. ``next_rates``: for later estimates, if
     this drill passes.
@@ -132,7 +138,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoint:
-    """Content 5: the log's confirmed end when the drill began, against what the copy replayed.
+    """What a disaster at the drill's start would have lost: the log's confirmed end against what the copy replayed.
 
     ``lost``, ``replayed``: at most the newest 100 of ``lost_count`` and ``replayed_count``. ``lost_seconds``: the
     measured RPO. ``notes``: what the figures do not prove.
@@ -189,7 +195,10 @@ class ForeignKeyResult:
 
 @dataclass(frozen=True, slots=True)
 class Integrity:
-    """Content 6. ``checks`` sum up the lists: row counts, page checksums, amcheck, table checksums, foreign keys."""
+    """Whether the recovered databases are intact.
+
+    ``checks`` sum up the row counts, page checksums, amcheck, table checksums and foreign keys.
+    """
 
     checks: tuple[Check, ...] = ()
     tables: tuple[TableResult, ...] = ()
@@ -225,7 +234,7 @@ class FileSetResult:
 
 @dataclass(frozen=True, slots=True)
 class FileResults:
-    """Content 6. It has no name of a file."""
+    """Whether the application's files came back. It names no file, because names can identify customers."""
 
     checks: tuple[Check, ...] = ()
     sets: tuple[FileSetResult, ...] = ()
@@ -233,8 +242,9 @@ class FileResults:
 
 @dataclass(frozen=True, slots=True)
 class Isolation:
-    """Content 8. ``measures``: those in force. ``proofs``: attempts from inside the copy, which pass if they fail.
+    """How the copy was kept away from production.
 
+    ``measures``: those in force. ``proofs``: attempts from inside the copy, which pass if they fail.
     ``disabled``: what the database has that connects to other servers. ``not_covered``: the limits of the measures.
     """
 
@@ -255,7 +265,7 @@ class StoreUse:
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """Content 8: the measured requests and bytes. ``basis``: the prices."""
+    """What a drill cost, from its measured requests and bytes. ``basis`` names the prices."""
 
     stores: tuple[StoreUse, ...]
     money: float
@@ -266,7 +276,7 @@ class Cost:
 
 @dataclass(frozen=True, slots=True)
 class Deviation:
-    """Content 9. ``due``: a date."""
+    """A shortcoming that does not fail the drill, with who corrects it and by when."""
 
     text: str
     owner: str
@@ -275,7 +285,10 @@ class Deviation:
 
 @dataclass(frozen=True, slots=True)
 class Objective:
-    """Content 10. ``target``, ``result``: texts for people. ``met``: None if unknown, or if no target is set."""
+    """A recovery objective, such as the RTO, against the drill's result.
+
+    ``target`` and ``result`` are texts for people. ``met`` is None if that is unknown, or if no target is set.
+    """
 
     name: str
     target: str
