@@ -143,9 +143,13 @@ def test_the_glossary_has_the_core_terms() -> None:
         assert f"**{word}**" in glossary, word
 
 
-def test_every_decision_names_an_alternative() -> None:
-    for record in (ROOT / "docs/adr").glob("0*.md"):
-        assert re.search(r"rather than|alternative", record.read_text(), re.IGNORECASE), record.name
+@pytest.mark.parametrize("record", sorted(ROOT.glob("docs/adr/0*.md")), ids=lambda record: record.stem)
+def test_every_decision_names_an_alternative(record: Path) -> None:
+    """A record has a table of its decisions, and each row says what was rejected."""
+    tables = re.findall(r"(?m)^\| decision \| rather than \|\n\|---\|---\|\n((?:\|.*\n)+)", record.read_text())
+    assert tables, "hint: add a table with the columns `decision` and `rather than`"
+    rows = "".join(tables).splitlines()
+    assert [row for row in rows if not re.fullmatch(r"\| \S[^|]* \| \S[^|]* \|", row)] == []
 
 
 def test_the_sources_have_no_todo_marks() -> None:
