@@ -2,7 +2,10 @@
 name: CI
 
 on:
-  push:
+  push: # other branches are tested in their pull requests, and so only once
+    branches: [main]
+    tags: ["**"]
+  pull_request:
   schedule:
     - cron: "17 1 * * *"
   workflow_dispatch:
@@ -10,16 +13,21 @@ on:
 permissions:
   contents: read
 
+# A new commit of a pull request cancels the run of its previous one. Every other run has a group of its own.
+concurrency:
+  group: ${{ github.event.pull_request.number && format('pull-{0}', github.event.pull_request.number) || github.run_id }}
+  cancel-in-progress: true
+
 jobs:
-  push:
-    if: github.event_name == 'push'
+  tests:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
     uses: ./.github/workflows/on-debian.yml
     with:
       command: .ci/run
       minutes: 90
 
   scheduled:
-    if: github.event_name != 'push'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:
       fail-fast: false
       matrix:
@@ -39,7 +47,7 @@ jobs:
       minutes: 360
 
   buckets:
-    if: github.event_name != 'push'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     strategy:
@@ -66,7 +74,7 @@ jobs:
 
   packages:
     if: github.event_name == 'push' && github.ref_type == 'tag'
-    needs: push
+    needs: tests
     uses: ./.github/workflows/on-debian.yml
     with:
       command: make release package

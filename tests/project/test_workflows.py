@@ -1,15 +1,32 @@
-"""The workflows for GitHub pass actionlint, and name only targets that the Makefile has."""
+"""The workflows for GitHub pass actionlint, run the right jobs for each event, and name only existing targets."""
 
 from __future__ import annotations
 
 import re
 import subprocess
+from types import SimpleNamespace
 
 import pytest
+import yaml
 
 from tests.support import ROOT, conda
 
 WORKFLOWS = sorted(ROOT.glob(".github/workflows/*.yml"))
+CI = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
+EVENTS = CI[True]  # YAML 1.1 reads the key `on` as a boolean
+
+
+def _jobs_for(event: str, ref_type: str = "branch") -> set[str]:
+    """Return the jobs that run for an event, if all of them succeed. A job is skipped if the one that it needs is."""
+    assert event in EVENTS
+    context = {"github": SimpleNamespace(event_name=event, ref_type=ref_type)}
+    running: set[str] = set()
+    for name, job in CI["jobs"].items():
+        condition = job.get("if", "True").replace("&&", "and").replace("||", "or")
+        is_ready = "needs" not in job or job["needs"] in running
+        if is_ready and eval(condition, context):
+            running.add(name)
+    return running
 
 
 @pytest.mark.long
@@ -24,3 +41,26 @@ def test_the_workflows_and_the_guide_for_contributors_name_existing_targets() ->
     texts = "".join(path.read_text() for path in [*WORKFLOWS, ROOT / "CONTRIBUTING.md"])
     named = set(re.findall(r"(?:`|[-:&] )make ([a-z-]+)", texts))
     assert {"test-all", "soak", "release"} <= named <= targets
+
+
+@pytest.mark.parametrize(
+    ("event", "ref_type", "jobs"),
+    [
+        ("pull_request", "branch", {"tests"}),
+        ("push", "branch", {"tests"}),
+        ("push", "tag", {"tests", "packages", "release"}),
+        ("schedule", "branch", {"scheduled", "buckets"}),
+        ("workflow_dispatch", "tag", {"scheduled", "buckets"}),
+    ],
+)
+def test_each_event_runs_its_jobs(event: str, ref_type: str, jobs: set[str]) -> None:
+    assert _jobs_for(event, ref_type) == jobs
+
+
+def test_a_pull_request_is_tested_once_and_gets_no_secret_or_right_to_write() -> None:
+    (job,) = (CI["jobs"][name] for name in _jobs_for("pull_request"))
+    assert job["with"]["command"] == ".ci/run"
+    assert EVENTS["push"] == {"branches": ["main"], "tags": ["**"]}
+    assert CI["permissions"] == {"contents": "read"}
+    assert not {"permissions", "secrets"} & set(job)
+    assert "secrets" not in yaml.safe_dump(job)
