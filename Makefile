@@ -35,7 +35,8 @@ define REQUIRE_PYTHON
 	  { echo "error: $(PYTHON) has no venv module"; echo "hint: on Debian and Ubuntu: apt install python3-venv"; exit 1; } >&2
 endef
 
-# A stamp file, not the folder: an interrupted installation is repeated.
+# A stamp file, not the folder: an interrupted installation is repeated. The source is compiled as in an installed
+# package: with PYTHONDONTWRITEBYTECODE, each command would otherwise do that again.
 $(STAMP): requirements.lock pyproject.toml
 	$(REQUIRE_PYTHON)
 	@echo "making the virtual environment in $(VENV) (once; about a minute)"
@@ -43,6 +44,7 @@ $(STAMP): requirements.lock pyproject.toml
 	@$(PYTHON) -m venv $(VENV)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes --no-deps -r requirements.lock
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-build-isolation --no-deps --editable .
+	@$(BIN)/python -m compileall -q -j 0 src
 	@touch $@
 
 compile: $(STAMP)  ## compile the WAL readers again after a change; until then they run as Python

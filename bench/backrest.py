@@ -63,6 +63,7 @@ def compare(folder: Path | None, megabytes: int, rounds: int, *, full_only: bool
         return {
             "postgresql": rig.binaries.version,
             "pgbackrest": plain.version(),
+            "peer": encrypted.described(),
             "rounds": rounds,
             "cores": os.cpu_count(),
             **{name: _medians(each) for name, each in runs.items() if each},

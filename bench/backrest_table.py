@@ -49,8 +49,8 @@ def show(found: dict[str, Any]) -> None:
     ours, cores = found["ours"], found["cores"]
     usage = f"processor time, s: command / stores / PostgreSQL / protect | their sum / {cores} cores | peak MB |"
     print(
-        f"\n{ours['first_mb']:.0f} MB database, PostgreSQL {found['postgresql']}, pgBackRest {found['pgbackrest']}"
-        f" (zst, 2 processes, one repository); median of {found['rounds']} rounds\n\n"
+        f"\n{ours['first_mb']:.0f} MB database, PostgreSQL {found['postgresql']}, {found['peer']}"
+        f" with one repository on a storage server, over TLS; median of {found['rounds']} rounds\n\n"
         f"| | seconds | MB/s | MB stored | {usage}\n|---|--:|--:|--:|--:|--:|--:|"
     )
     for words, figures, name in _measured(found, _SNAPSHOTS):

@@ -52,12 +52,15 @@ def _ours(rig: Rig, delay: float, *, narrow: bool) -> Iterator[None]:
 
 
 @contextmanager
-def distant_stores(rig: Rig, delay: float, rate: float = 0) -> Iterator[None]:
-    """Processes that start within this context reach the stores through the relay. ``rate``: bytes a second."""
+def distant_stores(rig: Rig, delay: float, rate: float = 0) -> Iterator[dict[str, int]]:
+    """Processes that start within this context reach the stores through the relay. ``rate``: bytes a second.
+
+    Yields the relay's port for each store.
+    """
     ports = dict(zip(STORES, free_ports(len(STORES)), strict=True))
     pairs = [(port, int(rig.address(name).rpartition(":")[2])) for name, port in ports.items()]
     with (
         relay(rig, pairs, delay=delay, rate=rate),
         rig.with_addresses({name: f"127.0.0.1:{port}" for name, port in ports.items()}),
     ):
-        yield
+        yield ports

@@ -1,29 +1,38 @@
-"""Runs pgBackRest with one repository on the rig's first store, with zst and two processes.
+"""Runs pgBackRest with one repository, on the rig's first store or in a local folder.
 
-pgBackRest supports S3 only over TLS and verifies the certificate, so this store has one (bench/tls.py). Small files are
-bundled (``repo1-bundle``), as its manual recommends for object stores. The checkpoint is immediate, and WAL is archived
-to the same repository during the backup, because Threefold does the same. All other settings are the defaults: zst
-level 3, and verified page checksums, which PostgreSQL verifies for Threefold.
+It compresses with zst, and has two processes for each core, as Threefold has two threads. pgBackRest supports S3 only
+over TLS and verifies the certificate, so that store has one (bench/tls.py). Small files are bundled (``repo1-bundle``),
+as its manual recommends for object stores, and WAL is archived and prefetched asynchronously. The checkpoint is
+immediate, and WAL is archived to the same repository during the backup, because Threefold does the same. All other
+settings are the defaults: zst level 3, and verified page checksums, which PostgreSQL verifies for Threefold.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
+
+from tests.support import debian_unstable
+from tests.support.debian_unstable import CannotInstall
 
 from bench.child import ProcessResult, run
 from bench.rig import Rig
 from threefold.kernel.errors import NotFound
+from threefold.kernel.machine.cores import compute_threads
 from threefold.postgres.binaries import find_binaries
 from threefold.setup.create import BUCKET
 
-MAJOR: Final = 15  # the newest that Debian 12's pgBackRest knows
+MAJOR: Final = 15  # Debian 12's own build, as an administrator would install it
 STORE: Final = "S1"
-_PROCESSES: Final = 2
+_PROCESSES: Final = 2 * compute_threads()
 _STANZA: Final = "bench"
 _ON_STORE = """\
 repo1-type=s3
@@ -36,13 +45,12 @@ repo1-s3-key={key}
 repo1-s3-key-secret={secret}
 repo1-storage-port={port}
 repo1-storage-ca-file={authority}"""
-_IN_FOLDER = """\
-repo1-path={folder}/repository
-archive-async=y
-archive-get-queue-max=512MB"""
+_IN_FOLDER = "repo1-path={folder}/repository"
 _CONFIG = """\
 [global]
 {repository}
+archive-async=y
+archive-get-queue-max=512MB
 repo1-bundle=y
 repo1-retention-full=9
 {cipher}
@@ -64,24 +72,45 @@ pg1-user={user}
 
 
 def find() -> str:
-    """The path of pgBackRest. Raises NotFound if it or the PostgreSQL for the comparison is missing."""
+    """The path of the newest pgBackRest. Raises NotFound if it or the PostgreSQL for the comparison is missing."""
     find_binaries(MAJOR)
+    try:
+        return str(_install_newest())
+    except CannotInstall as error:
+        print(f"Debian unstable's pgBackRest could not be installed, so the system's is used: {error}", file=sys.stderr)
     program = shutil.which("pgbackrest")
     if program is None:
         raise NotFound("pgbackrest is not installed", hint="on Debian and Ubuntu: apt-get install pgbackrest")
     return program
 
 
+def _install_newest() -> Path:
+    """Unpack Debian unstable's pgBackRest once, with its libraries, and return its path. Raises CannotInstall."""
+    home = debian_unstable.CACHE / "pgbackrest"
+    program = home / "pgbackrest"
+    if program.exists():
+        return program
+    home.mkdir(parents=True, exist_ok=True)
+    debian_unstable.run("patchelf", "--version")
+    debian_unstable.unpack(["pgbackrest"], home, with_libraries=True)
+    # pgBackRest starts itself by its path, so the program has to name its own loader and libraries.
+    unpacked, loader = home / "usr/bin/pgbackrest", next(home.glob("usr/lib/*/ld-linux*"))
+    debian_unstable.run(
+        "patchelf", "--set-interpreter", loader, "--force-rpath", "--set-rpath", loader.parent, unpacked
+    )
+    return unpacked.rename(program)
+
+
 class Repository:
     """A repository on the store. The store must be empty before `begin`.
 
-    ``local``: the repository is a folder instead, and WAL is archived and prefetched asynchronously.
+    ``local``: the repository is a folder instead.
     """
 
     def __init__(self, rig: Rig, program: str, *, encrypted: bool, local: bool = False) -> None:
         self._rig, self._program, self._local = rig, program, local
         self.encrypted = encrypted
-        self._folder = rig.base / ("pgbackrest-aes" if encrypted else "pgbackrest")
+        self._folder = rig.base / f"pgbackrest{'-aes' * encrypted}{'-local' * local}"
         self._config = self._folder / "pgbackrest.conf"
         self._popen = rig.server.account.popen()
         self._write()
@@ -126,13 +155,27 @@ class Repository:
 
     def begin(self) -> None:
         """Create an empty repository and start to archive WAL to it."""
+        archive_by(self._rig, self.create())
+
+    def create(self) -> str:
+        """Create an empty repository, and return the archive_command that fills it."""
+        shutil.rmtree(self._folder / "spool" / "archive", ignore_errors=True)
         self._run("stanza-create")
-        archive = f"{self._program} --config={self._config} --stanza={_STANZA} archive-push %p"
-        self._archive_by(archive)
+        return f"{self._program} --config={self._config} --stanza={_STANZA} archive-push %p"
+
+    @contextmanager
+    def through(self, port: int) -> Iterator[None]:
+        """Within this context, pgBackRest reaches its store through the relay on ``port``."""
+        direct = self._config.read_text()
+        self._config.write_text(re.sub(r"repo1-storage-port=\d+", f"repo1-storage-port={port}", direct))
+        try:
+            yield
+        finally:
+            self._config.write_text(direct)
 
     def end(self) -> None:
         """Stop archiving WAL."""
-        self._archive_by("/bin/true")
+        archive_by(self._rig, "/bin/true")
 
     def backup(self, kind: str = "full") -> ProcessResult:
         return self._run("backup", f"--type={kind}")
@@ -162,10 +205,17 @@ class Repository:
     def version(self) -> str:
         return run([self._program, "version"]).out.split()[-1]
 
-    def _archive_by(self, command: str) -> None:
-        self._rig.sql(f"ALTER SYSTEM SET archive_command = '{command}'")
-        self._rig.sql("SELECT pg_reload_conf()")
+    def described(self) -> str:
+        """The version and the settings, as each comparison names them."""
+        cipher = "aes-256-cbc" if self.encrypted else "no encryption"
+        return f"pgBackRest {self.version()} (zst, {cipher}, bundles, archive-async, process-max={_PROCESSES})"
 
     def _run(self, verb: str, *options: str) -> ProcessResult:
         command = [self._program, f"--config={self._config}", f"--stanza={_STANZA}", *options, verb]
         return run(command, popen=self._popen)
+
+
+def archive_by(rig: Rig, command: str) -> None:
+    """Set the primary's archive_command."""
+    rig.sql(f"ALTER SYSTEM SET archive_command = '{command}'")
+    rig.sql("SELECT pg_reload_conf()")

@@ -19,10 +19,11 @@ _CLIENTS, _ROUNDS, _SECONDS = 32, 2, 4
 def main() -> None:
     print("measuring a recovery and commits; higher ratios are better", flush=True)
     try:
-        found = replay.compare(None, _LOG_MB, _ROUNDS, peer_only=True)
+        found = replay.compare(None, _LOG_MB, _ROUNDS, near_only=True)
     except NotFound as error:
         sys.exit(f"error: {error.message}\nhint: {error.hint}")
-    print(f"recovery with {_LOG_MB} MB of log, against pgBackRest: {found['pgbackrest'] / found['threefold']:.2f}")
+    ratio = found.seconds["tuned"] / found.seconds["threefold"]
+    print(f"recovery with {_LOG_MB} MB of log, against {found.peer} in a local folder, replay tuned: {ratio:.2f}")
     with Rig() as rig:
         commit.prepare(rig)
         for where, compare in (("on this machine", commit.compare), ("20 ms away", distance.compare)):

@@ -1,12 +1,11 @@
 """Measures a recovery that is mostly log: `python -m bench.replay`.
 
-PostgreSQL 15 gets a snapshot of pgbench's tables, and then a log of small commits and bulk updates. It has 128 MB of
-buffers, and a checkpoint every 30 seconds. The variants take turns, and each ends when the server accepts writes:
+PostgreSQL 15 gets a snapshot of messages and of pgbench's tables (backrest_data.py), and then a log of small commits
+and bulk updates. It has 128 MB of buffers, and a checkpoint every 30 seconds. The variants take turns. Each ends when
+the server accepts writes with its own settings, and all data is on the disk.
 
-- pgBackRest, from an encrypted repository in a local folder, with asynchronous prefetch
-- Threefold, from three storage servers on this machine, and from the same stores at a distance
-- the download: `threefold recover` without a start, at that distance
-- PostgreSQL's own replay of the downloaded folder, with the server's settings, and with those of Threefold's replay
+pgBackRest's *tuned* replay has the settings that Threefold chooses, such as fsync = off and large buffers. Like
+Threefold's, it is followed by a stop, a sync and a start.
 """
 
 from __future__ import annotations
@@ -14,93 +13,117 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import math
 import os
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench import pgbackrest
+from bench import backrest_data, pgbackrest
+from bench.backrest_data import DATABASE
 from bench.child import run
 from bench.distance import ROUND_TRIP_S, distant_stores
+from bench.pgbackrest import Repository
 from bench.rig import Rig
 from threefold.engine.recover.replay.fast_replay import replay_settings, sync_data_folder
 from threefold.postgres.server.process import Server
 from threefold.setup.create import free_ports
 
-_RATE: Final = 100e6  # bytes a second to each distant store
 _PRIMARY: Final = {"archive_mode": "on", "shared_buffers": "128MB", "max_wal_size": "1GB", "checkpoint_timeout": "30s"}
 _RESTORED: Final = {"archive_mode": "off", "synchronous_standby_names": "", "max_connections": "200"}
-_STATE: Final = "SELECT sum(abalance), (SELECT count(*) FROM pgbench_history) FROM pgbench_accounts"
-_SCALE_FOR_A_GB: Final = 15  # the database has a quarter of the log's size
+_STATE: Final = """SELECT sum(abalance), (SELECT count(*) FROM pgbench_history),
+    (SELECT sum(hashtext(subject)) FROM interactions) FROM pgbench_accounts"""
+_LOG_FOR_A_BYTE: Final = 4  # the database has a quarter of the log's size
+_AWAY: Final = f"{ROUND_TRIP_S * 1000:g} ms away"
 _NAMES: Final = {
-    "pgbackrest": "pgBackRest",
-    "threefold": "Threefold",
-    "own_replay": "PostgreSQL's replay of local files",
-    "fast_replay": "the same with the settings of Threefold's replay, and a sync",
-    "distant": f"Threefold, stores {ROUND_TRIP_S * 1000:g} ms away with {_RATE / 1e6:g} MB/s each",
-    "download": "its download alone",
+    "untuned": "pgBackRest, local folder, the server's own settings",
+    "tuned": "pgBackRest, local folder, tuned replay",
+    "threefold": "Threefold, three storage servers on this machine",
+    "tuned_distant": f"pgBackRest, one storage server {_AWAY}, tuned replay",
+    "threefold_distant": f"Threefold, three storage servers {_AWAY}",
+    "bound": "the tuned replay alone, with all files in place",
 }
+_RATIOS: Final = (("untuned", "threefold"), ("tuned", "threefold"), ("tuned_distant", "threefold_distant"))
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The median seconds of each variant, and what was measured."""
+
+    seconds: dict[str, float]
+    peer: str
+    log_mb: float
+    snapshot_mb: float
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.replay", description=__doc__.splitlines()[0])
     parser.add_argument("--megabytes", type=int, default=2000, help="the size of the log")
     parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--near-only", action="store_true", help="only the tuned peer and Threefold, without distance")
     parser.add_argument("--dir", type=Path, help="a folder on the disk to measure")
     given = parser.parse_args()
-    found = compare(given.dir, given.megabytes, given.rounds)
-    print(f"{found['log_mb']:.0f} MB of log after a snapshot of {found['snapshot_mb']:.0f} MB\n")
+    found = compare(given.dir, given.megabytes, given.rounds, near_only=given.near_only)
+    print(f"{found.log_mb:.0f} MB of log after a snapshot of {found.snapshot_mb:.0f} MB; {found.peer}\n")
     print("| | seconds |\n|---|--:|")
-    print(*(f"| {text} | {found[name]:.1f} |" for name, text in _NAMES.items()), sep="\n")
-    print(f"\nThreefold is {found['pgbackrest'] / found['threefold']:.2f} times as fast as pgBackRest.")
-    for name in ("own_replay", "fast_replay"):
-        near, far = found["threefold"] / found[name], found["distant"] / max(found[name], found["download"])
-        print(
-            f"Against {name}, it takes {near:.2f} times as long; at a distance, {far:.2f} times that or the download."
-        )
+    print(*(f"| {_NAMES[name]} | {seconds:.1f} |" for name, seconds in found.seconds.items()), sep="\n", end="\n\n")
+    for theirs, ours in _RATIOS:
+        if theirs in found.seconds:
+            print(f"{found.seconds[theirs] / found.seconds[ours]:.2f} times as fast as {_NAMES[theirs]}")
 
 
-def compare(folder: Path | None, megabytes: int, rounds: int, *, peer_only: bool = False) -> dict[str, float]:
-    """The median seconds of each variant, and the sizes. ``peer_only``: just pgBackRest and the near stores."""
+def compare(folder: Path | None, megabytes: int, rounds: int, *, near_only: bool = False) -> Comparison:
+    """Write a history with this much log, and recover it in each way. ``near_only`` is as ``--near-only``."""
     program = pgbackrest.find()
-    with Rig(folder, major=pgbackrest.MAJOR, settings=_PRIMARY) as rig:
-        repository = pgbackrest.Repository(rig, program, encrypted=True, local=True)
-        sizes = _write_history(rig, repository, megabytes)
-        trial = _Trial(rig, rig.sql(_STATE), int((sizes["log_mb"] + sizes["snapshot_mb"]) * 1e6))
+    with Rig(folder, major=pgbackrest.MAJOR, secure=(pgbackrest.STORE,), settings=_PRIMARY) as rig:
+        local = Repository(rig, program, encrypted=True, local=True)
+        on_store = None if near_only else Repository(rig, program, encrypted=True)
+        log_mb, snapshot_mb = _write_history(rig, [local, on_store] if on_store else [local], megabytes)
+        trial = _Trial(rig, rig.sql(_STATE, DATABASE), int((log_mb + snapshot_mb) * 1e6))
         asyncio.run(rig.server.stop("immediate"))
-        runs = [trial.round(repository, peer_only=peer_only) for _ in range(rounds)]
-    return sizes | {name: median(each[name] for each in runs) for name in runs[0]}
+        shutil.rmtree(rig.home.primary)
+        runs = [trial.round(local, on_store) for _ in range(rounds)]
+        seconds = {name: median(each[name] for each in runs) for name in _NAMES if name in runs[0]}
+        return Comparison(seconds, local.described(), log_mb, snapshot_mb)
 
 
-def _write_history(rig: Rig, repository: pgbackrest.Repository, megabytes: int) -> dict[str, float]:
-    def pgbench(*options: str) -> None:
-        login = ("-h", rig.conninfo["host"], "-p", rig.conninfo["port"], "-U", rig.conninfo["user"], "postgres")
-        environment = {**os.environ, "PGOPTIONS": "-c synchronous_commit=off"}
-        subprocess.run([rig.program("pgbench"), *options, *login], check=True, capture_output=True, env=environment)
-
-    def written() -> float:
-        return float(str(rig.sql(f"SELECT (pg_current_wal_lsn() - '{start}') / 1e6")[0][0]))
-
-    repository.end()
-    pgbench("-i", "-s", str(math.ceil(megabytes / 1000 * _SCALE_FOR_A_GB)))
-    repository.begin()
+def _write_history(rig: Rig, repositories: Sequence[Repository], megabytes: int) -> tuple[float, float]:
+    """Fill the database, back it up with both tools, and write the log. Returns the MB of the log and the snapshot."""
+    pgbackrest.archive_by(rig, "/bin/true")
+    with backrest_data.without_wal(rig):
+        backrest_data.fill(rig, megabytes // _LOG_FOR_A_BYTE)
+    pgbackrest.archive_by(rig, " && ".join(each.create() for each in repositories))
     with rig.ours():
         snapshot = rig.json("snapshot", "--from", "primary")
-        repository.backup()
-        ((start,),), turn = rig.sql("SELECT pg_current_wal_lsn()"), 0
-        while written() < megabytes:
-            pgbench("-n", "-N", "-M", "prepared", "-c", "4", "-t", str(2 * megabytes))
-            rig.sql(f"UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid % 30 = {(turn := turn + 1) % 30}")
-        log_mb, ((last,),) = written(), rig.sql("SELECT pg_walfile_name(pg_switch_wal())")
+        for repository in repositories:
+            repository.backup()
+        log_mb = _write_log(rig, megabytes)
+        ((last,),) = rig.sql("SELECT pg_walfile_name(pg_switch_wal())")
         archived = f"SELECT 1 FROM pg_stat_archiver WHERE last_archived_wal >= '{last}'"
-        rig.until(lambda: bool(rig.sql(archived)), "the archive", within=600)
+        rig.until(lambda: bool(rig.sql(archived)), "the archive", within=3600)
         rig.until_streaming(("threefold",))
-    return {"log_mb": log_mb, "snapshot_mb": snapshot["bytes"] / 1e6}
+    return log_mb, snapshot["bytes"] / 1e6
+
+
+def _write_log(rig: Rig, megabytes: int) -> float:
+    """Alternate small commits with updates of a thirtieth of both tables, and return the MB of log written."""
+    login = ("-h", rig.conninfo["host"], "-p", rig.conninfo["port"], "-U", rig.conninfo["user"], DATABASE)
+    pgbench = [rig.program("pgbench"), "-n", "-N", "-M", "prepared", "-c", "4", "-t", "4000", *login]
+    environment = {**os.environ, "PGOPTIONS": "-c synchronous_commit=off"}
+    ((start,),) = rig.sql("SELECT pg_current_wal_lsn()")
+    written, turn = 0.0, 0
+    while written < megabytes:
+        subprocess.run(pgbench, check=True, capture_output=True, env=environment)
+        rig.sql(f"UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid % 30 = {turn % 30}", DATABASE)
+        rig.sql(f"UPDATE interactions SET subject = 'Re: ' || subject WHERE id / 1000 % 30 = {turn % 30}", DATABASE)
+        written = float(str(rig.sql(f"SELECT (pg_current_wal_lsn() - '{start}') / 1e6")[0][0]))
+        turn += 1
+    return written
 
 
 class _Trial:
@@ -110,19 +133,16 @@ class _Trial:
         self._rig, self._expected, self._data_bytes = rig, expected, data_bytes
         self._folder, (self._port,) = rig.base / "recovered", free_ports(1)
 
-    def round(self, repository: pgbackrest.Repository, *, peer_only: bool) -> dict[str, float]:
-        def theirs() -> None:
-            repository.restore(self._folder)
-            self._replay(_RESTORED)
-
-        found = {"pgbackrest": self._timed(theirs), "threefold": self._timed(self._ours)}
-        if not peer_only:
-            with distant_stores(self._rig, ROUND_TRIP_S / 2, _RATE):
-                found["distant"] = self._timed(self._ours)
-                found["download"] = self._recover()
-            found["own_replay"] = self._timed(lambda: self._replay(_RESTORED))
+    def round(self, local: Repository, on_store: Repository | None) -> dict[str, float]:
+        """Time each variant once. Without ``on_store``, only the tuned peer and Threefold run."""
+        found = {"tuned": self._timed(partial(self._tuned, local)), "threefold": self._timed(self._ours)}
+        if on_store:
+            with distant_stores(self._rig, ROUND_TRIP_S / 2) as ports, on_store.through(ports[pgbackrest.STORE]):
+                found["tuned_distant"] = self._timed(partial(self._tuned, on_store))
+                found["threefold_distant"] = self._timed(self._ours)
+            found["untuned"] = self._timed(partial(self._untuned, local))
             self._recover()
-            found["fast_replay"] = self._timed(self._fast_replay)
+            found["bound"] = self._timed(self._tuned_replay)
         print(f"... {json.dumps({name: round(seconds, 1) for name, seconds in found.items()})}", flush=True)
         return found
 
@@ -132,7 +152,7 @@ class _Trial:
         try:
             recover()
             seconds = time.monotonic() - began
-            found = self._rig.sql(_STATE, port=self._port)
+            found = self._rig.sql(_STATE, DATABASE, port=self._port)
         finally:
             asyncio.run(self._server({}).stop("immediate"))
         if found != self._expected:
@@ -146,23 +166,34 @@ class _Trial:
             "--start", "--no-service", "--port", str(self._port), "--set", sockets, "--set", "archive_mode=off"
         )
 
-    def _recover(self, *options: str) -> float:
-        os.sync()
+    def _recover(self, *options: str) -> None:
         options += ("--production", "--config", str(self._rig.config))
-        return run(self._rig.threefold("recover", "--into", str(self._folder), *options)).seconds
+        run(self._rig.threefold("recover", "--into", str(self._folder), *options))
+
+    def _untuned(self, repository: Repository) -> None:
+        repository.restore(self._folder)
+        self._start(_RESTORED)
+
+    def _tuned(self, repository: Repository) -> None:
+        repository.restore(self._folder)
+        self._tuned_replay()
+
+    def _tuned_replay(self) -> None:
+        server = self._start(_RESTORED | replay_settings(self._data_bytes, {}, restartpoints=False))
+        asyncio.run(server.stop("fast", timeout=3600))
+        sync_data_folder(self._folder)
+        self._start(_RESTORED)
 
     def _server(self, settings: Mapping[str, str]) -> Server:
         rig = self._rig
         return Server(rig.binaries, self._folder, self._port, socket_dir=rig.base / "sockets", settings=settings)
 
-    def _replay(self, settings: Mapping[str, str]) -> None:
+    def _start(self, settings: Mapping[str, str]) -> Server:
+        """Start PostgreSQL on the folder, and wait until it accepts writes."""
         server = self._server(settings)
         asyncio.run(server.start(wait=False))
         self._rig.until(lambda: server.ready() and server.in_production(), "the replay", within=3600)
-
-    def _fast_replay(self) -> None:
-        self._replay(_RESTORED | replay_settings(self._data_bytes, {}, restartpoints=False))
-        sync_data_folder(self._folder)
+        return server
 
 
 if __name__ == "__main__":

@@ -194,7 +194,8 @@ class Rig:
         text = self.home.config.read_text()
         for name, address in addresses.items():
             found = rf'(name = "{name}"\nurl = [^\n]*\n)endpoint = [^\n]*'
-            text, replaced = re.subn(found, rf'\1endpoint = "http://{address}"\nallow_http = true', text)
+            endpoint = f'"https://{address}"' if name in self._secure else f'"http://{address}"\nallow_http = true'
+            text, replaced = re.subn(found, rf"\1endpoint = {endpoint}", text)
             assert replaced == 1, name
         self.config = self.home.folder / "elsewhere.toml"
         self.config.write_text(text)
