@@ -107,6 +107,3 @@ def test_the_prices_of_the_manual_are_those_of_init() -> None:
         stated = re.search(rf"\| {name} \|(.*)\|", page)[1].replace(",", "").split("|")
         computed = [_outlook(*stores, commits_s=rate).bill.total for rate in (0.1, 1, 10)]
         assert list(map(float, stated)) == pytest.approx(computed, rel=0.1), name
-    quoted = re.findall(r"([\d,]{3,}) USD", (ROOT / "README.md").read_text())
-    assert quoted
-    assert all(f"| {each} |" in page for each in quoted)

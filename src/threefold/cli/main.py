@@ -35,7 +35,7 @@ from threefold.kernel.installation import manual_folder
 from threefold.kernel.process.process_image import unblock_stop_signals
 from threefold.kernel.report import log_event
 
-_EPILOG: Final = "Documentation: {manual}/tutorial/first-evening.md. Begin with: threefold {verb}"
+_EPILOG: Final = "Documentation: {manual}/README.md. Begin with: threefold {verb}"
 
 # The help lists these verbs first, each in one line that needs no knowledge of Threefold.
 _EVERYDAY: Final = {

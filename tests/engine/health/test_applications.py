@@ -80,7 +80,7 @@ def test_paths_follow_the_name_of_the_database() -> None:
 
 
 def test_the_guide_states_the_evidence_of_each_preset() -> None:
-    rows = table_rows("docs/howto/protect-an-existing-postgresql.md", "preset")
+    rows = table_rows("docs/howto/protect-files.md", "preset")
     assert {row[0]: row[-1] for row in rows} == {each.name: each.evidence for each in presets().values()}
 
 

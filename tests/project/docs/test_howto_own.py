@@ -13,30 +13,30 @@ from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import Site
 
 STREAMING = '"streaming"'
+_BUCKETS = ("S1", "S2")
 
 
 @pytest.mark.extra
-async def test_protect_an_existing_postgresql_with_two_buckets_and_a_folder() -> None:
-    """The README and the tutorial run the same commands with three buckets and with three folders."""
-    page = "docs/howto/protect-an-existing-postgresql.md"
+async def test_leave() -> None:
+    """The system has two buckets and a folder as its stores, a mix that no other page has."""
     async with application() as (here, shell, words):
-        for name, query in (("S1", "region=eu-central-1"), ("S2", "endpoint=https://s2.example:9101")):
-            words[f"acme-dr/crm?{query}"] = f"crm-dr/crm?endpoint=http://127.0.0.1:{here.stores[name].port}"
-        words["init dr"] = f"init dr --port {free_port(3)}"
-        await Guide(f"{page}#write-the-settings", shell, words).rest()
-        guide = Guide(f"{page}#start-the-protection", shell)
-        up = await guide.start(UP)
+        buckets = [f"--store 's3://crm-dr/crm?endpoint=http://127.0.0.1:{here.stores[name].port}'" for name in _BUCKETS]
+        database = f"--database postgresql://crm@{words['localhost/crm']} --files srv/uploads"
+        init = await shell.run(
+            f"threefold init dr --port {free_port(3)} {database} {' '.join(buckets)} --store mnt/disk"
+        )
+        assert init.code == 0, init.output
+        up = await shell.start("threefold up dr --admin postgres", UP)
         assert ": protected" in up.output
-        await guide.rest()
+        await Guide("docs/howto/leave.md", shell).rest()
         assert await up.ended() == 0
         assert await here.primary.sql("SHOW synchronous_standby_names") == [("",)]
-        await Guide("docs/howto/leave.md", shell).rest()
         assert await here.primary.sql("SELECT FROM pg_replication_slots") == []
 
 
 @pytest.mark.extra
 async def test_protect_an_existing_postgresql() -> None:
-    page = "docs/howto/protect-an-existing-postgresql.md#step-by-step"
+    page = "docs/howto/protect-an-existing-postgresql.md"
     role, admits, waits = (block.text for block in blocks(page) if block.language in {"sql", "text"})
     async with own() as (here, shell):
         server, port = here.primary.server, free_port()

@@ -86,8 +86,6 @@ async def _operate(system: System) -> None:
 
 async def _recover(system: System) -> None:
     system.shell.variable("PGPASSWORD", system.home.secret("postgres.password"))
-    await system.guide("docs/howto/run-a-drill.md").rest()
-
     now = await system.shell.run(f"psql -h 127.0.0.1 -p {system.home.primary_port} -U postgres -Atc 'SELECT now()'")
     primary = {
         "2026-11-22T10:15:00Z": f'"{now.output.strip()}"',

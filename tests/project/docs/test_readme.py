@@ -55,7 +55,7 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         here.stores["S2"].kill()
         await up.interrupt()
         shutil.rmtree(offer.parent)
-        guide.skip("threefold init dr --from-stores")  # test_howto_recover.py runs it
+        guide.skip("threefold init dr --from-stores")  # the next test runs it
         await guide.to("threefold up")
         assert offer.read_text() == "accepted"
         again = await guide.start(UP)

@@ -24,7 +24,6 @@ from tests.support.processes import until
 NOT_RUN = {
     "aws": "needs an account at Amazon",
     "az": "needs an account at Microsoft",
-    "b2": "needs an account at Backblaze",
     "chmod 600 keys/s2.json": "the file comes from gcloud",
     "docker compose": "tests/system/containers runs docker-compose.md and the services of compose.yaml, with Podman",
     "gcloud": "needs an account at Google",

@@ -1,4 +1,4 @@
-"""A site with two OpenSSH servers among its stores, through the commands of docs/howto/stores/sftp.md."""
+"""A site with two OpenSSH servers among its stores, through the cases of docs/howto/stores/sftp.md."""
 
 from __future__ import annotations
 

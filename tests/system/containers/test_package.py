@@ -21,7 +21,8 @@ from tests.support.package import NEWER, packages
 
 pytestmark = [pytest.mark.extra, pytest.mark.podman]
 RELEASED = "7689363a"
-INSTALL_DEB, INSTALL_ARCHIVE, REMOVE_DEB, REMOVE_ARCHIVE = (each.text for each in commands("docs/howto/install.md"))
+INSTALL_DEB = commands("docs/tutorial/install.md")[0].text
+INSTALL_ARCHIVE, REMOVE_DEB, REMOVE_ARCHIVE = (each.text for each in commands("docs/howto/install.md"))
 UPGRADE = f"sudo apt install /packages/threefold_{NEWER}_*.deb"
 PROTECT = "m [t]hreefold protect"
 _COMPLETE = """

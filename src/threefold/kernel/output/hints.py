@@ -76,7 +76,7 @@ def as_typed(text: str, shell: Shell) -> str:
 
 
 def with_manual_in(folder: str, text: str) -> str:
-    """Return ``text`` with its pages of the manual, such as docs/howto/recover.md, as paths in ``folder``."""
+    """Return ``text`` with its pages of the manual, such as docs/tutorial/recover.md, as paths in ``folder``."""
     return re.sub(_MANUAL, lambda found: found[0] if _is_quoted(found) else folder, text)
 
 

@@ -158,7 +158,7 @@ def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
     if not receivers:
         text = "No alert is sent when something fails."
         command = f"threefold alerts set {option}"
-    page = "docs/howto/monitor-the-protection.md"
+    page = "docs/tutorial/alerts.md"
     return SetupItem("alerts", "Alerts have a receiver", bool(receivers), text, command, page)
 
 
@@ -185,7 +185,7 @@ def _watch(host: Host, receivers: Sequence[str], option: str) -> SetupItem:
     else:
         text = f"Threefold watches from {together(list(watchers))}."
     command = "" if done else f"threefold alerts set {option}"
-    page = "docs/howto/monitor-the-protection.md"
+    page = "docs/tutorial/alerts.md"
     return SetupItem("watch", "Watched from outside", done, text, command, page)
 
 
@@ -245,4 +245,4 @@ def _drill(drills: History | None, option: str) -> SetupItem:
     else:
         text = "No recovery has been tested yet. The schedule runs the first drill at night."
     command = "" if done else f"threefold drill run {option}"
-    return SetupItem("drill", "A drill has passed", done, text, command, "docs/howto/run-a-drill.md")
+    return SetupItem("drill", "A drill has passed", done, text, command, "docs/tutorial/rehearse.md")

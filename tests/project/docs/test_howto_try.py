@@ -1,4 +1,4 @@
-"""docs/tutorial/first-evening.md: protect an application; start a system, stop stores, destroy and recover it."""
+"""docs/howto/try-it-out.md: start a system, stop stores, destroy and recover it."""
 
 from __future__ import annotations
 
@@ -10,40 +10,25 @@ import pytest
 from tests.support.docs.guide import Guide
 from tests.support.docs.terminal import UP, Terminal, terminal
 from tests.support.ports import free_port
-from tests.support.postgres.cluster import PASSWORD, cluster
 from tests.support.processes import until
 from threefold.setup.home import Home
 
-PAGE = "docs/tutorial/first-evening.md"
-
-
-@pytest.mark.extra
-async def test_protect_an_application() -> None:
-    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
-        await primary.sql(f"CREATE ROLE postgres LOGIN SUPERUSER PASSWORD '{PASSWORD}'")
-        login = {"PGHOST": "127.0.0.1", "PGPORT": str(primary.server.port), "PGPASSWORD": PASSWORD}
-        async with terminal(**login, PGUSER="postgres") as shell:
-            guide = Guide(f"{PAGE}#1-protect-an-application", shell, {"init dr": f"init dr --port {free_port(3)}"})
-            await guide.to("threefold up")
-            up = await guide.start(UP)
-            await guide.rest()
-            assert await up.ended() == 0
-        await primary.sql("CREATE TABLE commits_return_again ()")
+PAGE = "docs/howto/try-it-out.md"
 
 
 @pytest.mark.extra
 async def test_the_demo_prints_what_the_page_shows() -> None:
     async with terminal() as shell:
-        await Guide(f"{PAGE}#2-watch-the-demo", shell, {"make demo": "threefold demo"}).run(within=900)
+        await Guide(f"{PAGE}#1-watch-the-demo", shell, {"make demo": "threefold demo"}).run(within=900)
 
 
 @pytest.mark.extra
-async def test_a_first_evening() -> None:
+async def test_the_trial_system_survives_each_failure() -> None:
     """The guide compares each command's output with the page."""
     async with terminal() as shell:
         (shell.home / ".venv").symlink_to(sys.prefix)
         guide = Guide(PAGE, shell, {"init evening": f"init evening --port {free_port(10)}", '" &': '"'})
-        guide.skip_to(". .venv")  # the tests above
+        guide.skip_to(". .venv")  # the test above
         await guide.to("threefold up")
         home = Home.at(shell.home / "evening")
         guide.words["5440"] = str(home.primary_port)
