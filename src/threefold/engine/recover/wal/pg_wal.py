@@ -135,7 +135,7 @@ class WalFiles:
         self._timeline = 0
         self._file: BinaryIO | None = None
 
-    def write(self, timeline: int, start: Lsn, data: bytes) -> None:
+    def write(self, timeline: int, start: Lsn, data: bytes | memoryview) -> None:
         """Append WAL that begins at ``start``, and give each segment its name as soon as it is full.
 
         Raises Damaged if there is a gap before ``start``.

@@ -46,7 +46,7 @@ _TYPES: Final = (
 _HELD_BYTES: Final = 3 * PAGE_BYTES  # more than the longest of these records, which has the image of a page
 _BATCH_BYTES: Final = 1024 * 1024
 
-Piece = tuple[int, Lsn, bytes]  # timeline, start, WAL
+Piece = tuple[int, Lsn, memoryview]  # timeline, start, WAL
 
 
 class WalScan:
@@ -59,22 +59,19 @@ class WalScan:
     def __init__(self, start: Lsn, segment_size: int) -> None:
         self.found: list[WholeRecord] = []
         self._size = segment_size
-        self._start = int(start)
-        self._held = bytearray()
+        self.end = start  # of the bytes that were added
+        self._start = int(start)  # of the held bytes
+        self._held: list[bytes] = []
         self._timelines: deque[tuple[int, int]] = deque()  # (timeline, end) of the held bytes
 
     def add(self, timeline: int, data: bytes) -> bool:
         """Buffer the next bytes of the log; return True if enough are buffered to call `take`."""
-        self._held += data
+        self._held.append(data)
+        self.end = Lsn(self.end + len(data))
         if self._timelines and self._timelines[-1][0] == timeline:
             self._timelines.pop()
         self._timelines.append((timeline, self.end))
-        return len(self._held) >= _BATCH_BYTES
-
-    @property
-    def end(self) -> Lsn:
-        """Return the LSN at the end of the bytes that were added."""
-        return Lsn(self._start + len(self._held))
+        return self.end - self._start >= _BATCH_BYTES
 
     def take(self, *, last: bool) -> list[Piece]:
         """Scan and rewrite the buffered WAL, and return it as pieces that are ready for a replay.
@@ -82,20 +79,36 @@ class WalScan:
         Unless this is the ``last`` call, a few pages stay in the buffer, because a record in them may be incomplete.
         """
         until = self.end if last else max(self.end - self.end % PAGE_BYTES - _HELD_BYTES, self._start)
-        for found in list(find_records(self._held, _TYPES, start=self._start, segment_size=self._size)):
-            if found.record.start < until and (found.type != UPDATE_IN_PLACE or invalid_mark(found)):
-                self.found.append(found)
-                if found.type == CREATE_TABLESPACE:
-                    keep_inside(self._held, found, start=self._start, segment_size=self._size)
-        return list(self._release(until))
+        wal = b"".join(self._held)  # the only copy of these bytes: each copy holds the GIL for milliseconds
+        kept = [each for each in self._search(wal) if each.record.start < until]
+        self.found += kept
+        ready = self._rewritten(wal, kept)
+        self._held = [bytes(ready[until - self._start :])]
+        return list(self._release(ready, until))
 
-    def _release(self, until: int) -> Iterator[Piece]:
-        """Remove the WAL before ``until`` from the buffer, and yield it as one piece for each timeline."""
+    def _search(self, wal: bytes) -> Iterator[WholeRecord]:
+        """Yield the records of the held bytes ``wal`` that a recovery has to know."""
+        for found in find_records(wal, _TYPES, start=self._start, segment_size=self._size):
+            if found.type != UPDATE_IN_PLACE or invalid_mark(found):
+                yield found
+
+    def _rewritten(self, wal: bytes, records: Sequence[WholeRecord]) -> memoryview:
+        """Return the held bytes ``wal``, without a path in each CREATE TABLESPACE among ``records``."""
+        creations = [each for each in records if each.type == CREATE_TABLESPACE]
+        if not creations:
+            return memoryview(wal)
+        changed = bytearray(wal)
+        for creation in creations:
+            keep_inside(changed, creation, start=self._start, segment_size=self._size)
+        return memoryview(changed)
+
+    def _release(self, wal: memoryview, until: int) -> Iterator[Piece]:
+        """Yield the part of the held bytes ``wal`` that is before ``until``, as one piece for each timeline."""
         while self._start < until:
             timeline, end = self._timelines[0]
             count = min(end, until) - self._start
-            yield timeline, Lsn(self._start), bytes(memoryview(self._held)[:count])
-            del self._held[:count]
+            yield timeline, Lsn(self._start), wal[:count]
+            wal = wal[count:]
             self._start += count
             if self._start == end:
                 self._timelines.popleft()
