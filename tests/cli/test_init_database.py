@@ -26,8 +26,8 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.engine.health import applications
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.setup.home import SUPERUSER_FILE
 from threefold.setup.init_database import samples, trial
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
@@ -195,9 +195,9 @@ def test_django_gets_a_query_from_its_rows_and_the_administrator_is_not_stored(
     assert len(settings.secret(settings.system.password or "")) > 30
     assert PASSWORD.encode() not in _everything_in(settings.folder)
     # The name of the server's first superuser is kept for `up --admin`, on the sheet, and in the record of the sheet.
-    assert (settings.folder / SUPERUSER_FILE).read_text().strip() == "admin"
+    assert (settings.folder / local_files.SUPERUSER).read_text().strip() == "admin"
     naming = {each.name for each in settings.folder.rglob("*") if each.is_file() and b"admin" in each.read_bytes()}
-    assert naming == {SUPERUSER_FILE, Path(result["sheet"]).name, f".recovery-sheet-{settings.system.name}.json"}
+    assert naming == {local_files.SUPERUSER, Path(result["sheet"]).name, f".recovery-sheet-{settings.system.name}.json"}
     assert b"of-admin" not in _everything_in(settings.folder)
 
 

@@ -25,11 +25,11 @@ from typing import Annotated, Any, ClassVar, Final
 import typer
 
 from threefold.assembly.bootstrap.crm_plugin import installed_crm, required_crm
-from threefold.cli.shared.find_settings import NAME
 from threefold.cli.shared.help import VerbCommand, VerbGroup
 from threefold.cli.shared.invocation import invocation, use_settings, with_sudo_hint
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.installation import manual_folder
 from threefold.kernel.process.process_image import unblock_stop_signals
@@ -151,7 +151,7 @@ def _callback(options: type[Options]) -> Callable[..., None]:
         if values.get("config") and not values.get("all_systems"):
             use_settings(values["config"], values.get("system"))
         elif values.get("folder"):
-            use_settings(Path(values["folder"], NAME))
+            use_settings(Path(values["folder"], local_files.SETTINGS))
         function = _import_work(options.work)
         if options.work.split(".")[2] in _READERS_OF_COPIES and iscoroutinefunction(function):
             function = partial(_import_work("threefold.cli.store.hidden_objects:watching_for_hidden_objects"), function)

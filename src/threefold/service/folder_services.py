@@ -7,12 +7,24 @@ import pwd
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.service.roles import Role
 from threefold.service.systemctl import unit_states
 from threefold.service.unit_folder import units_of
 from threefold.setup.home import Home
+
+_WRITTEN_FOLDERS: Final = (
+    local_files.KEYS,
+    local_files.SECRETS,
+    local_files.RUN,
+    local_files.LOGS,
+    local_files.GUARD,
+    local_files.CONSOLE,
+    local_files.DRILLS,
+)
 
 
 def running_services(folder: Path) -> list[str]:
@@ -48,10 +60,10 @@ def user_for(home: Home) -> str:
 
 def _owners(home: Home) -> Iterator[int]:
     """The owners of what the services write or keep secret. Mount points and their lost+found belong to root."""
-    written = [home.folder / name for name in ("keys", "secrets", "run", "log", "guard", "console", "drills")]
+    written = [home.folder / name for name in _WRITTEN_FOLDERS]
     for folder in (*written, *map(home.disk, home.local_stores)):
         with suppress(OSError), os.scandir(folder) as entries:
             yield from (each.stat(follow_symlinks=False).st_uid for each in entries if each.name != "lost+found")
-    for name in ("up.lock", "schedule.json"):
+    for name in (local_files.UP_LOCK, local_files.SCHEDULE):
         with suppress(OSError):
             yield (home.folder / name).stat().st_uid

@@ -15,6 +15,7 @@ from typing import Final
 from threefold.assembly.bootstrap.components import primary_of, store_configs
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
 from threefold.assembly.settings.sections import Settings, load
+from threefold.kernel import local_files
 from threefold.kernel.disk.variables_file import usable_variables
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.hints import as_typed
@@ -66,7 +67,7 @@ def _variables(unit: InstalledUnit, config: Path, faults: list[ThreefoldError]) 
 
     The faulty lines of its file of variables are added to ``faults``.
     """
-    file = config.with_suffix(".env")
+    file = config.with_suffix(local_files.VARIABLES_SUFFIX)
     try:
         sources = set(_SOURCE.findall(systemctl("cat", unit.name)))  # with its drop-ins
         of_systemd = dict(line.partition("=")[::2] for line in systemctl("show-environment").splitlines())

@@ -20,6 +20,7 @@ from typing import Final
 import psutil
 
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel import local_files
 from threefold.kernel.disk import secret_file
 from threefold.kernel.disk.atomic_file import Owner, replace_file
 from threefold.kernel.disk.variables_file import without_variables
@@ -30,7 +31,7 @@ from threefold.service.account import find_account
 from threefold.service.system_settings import SystemSettings, is_override, read_folder
 from threefold.service.take_over import up_runs
 from threefold.storage.stores.environment import GOOGLE_KEY_FILES, IDENTITY
-from threefold.supervisor.up_lock import LOCK, read_holder
+from threefold.supervisor.up_lock import read_holder
 
 _OF_CONNECTIONS: Final = re.compile(
     r"(?i:(https?|all|no)_proxy)|SSL_CERT_(FILE|DIR)"
@@ -98,7 +99,7 @@ def _shell_of_up(folder: Path) -> _Shell | None:
     with suppress(psutil.Error):
         up = psutil.Process(pid)
         # The folder's owner can write any process id into the lock file.
-        if str(folder.resolve() / LOCK) in {each.path for each in up.open_files()}:
+        if str(folder.resolve() / local_files.UP_LOCK) in {each.path for each in up.open_files()}:
             has_admin = any(word.partition("=")[0] == "--admin" for word in up.cmdline())
             return _Shell(up.environ(), Path(up.cwd()), is_of_up=True, has_admin=has_admin)
     return None

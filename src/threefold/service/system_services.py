@@ -20,6 +20,7 @@ from threefold.assembly.bootstrap.site_paths import data_dir_of
 from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.assembly.settings.web import Console
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
@@ -32,7 +33,7 @@ from threefold.storage.stores.environment import EXPECTED_IDENTITY
 from threefold.supervisor.file_agents import agent_names, local_agents, local_paths
 from threefold.supervisor.records_commands import watches
 from threefold.supervisor.schedule import JOBS, Job
-from threefold.supervisor.up_lock import AS_SERVICE, LOCK, OWN_GUARD
+from threefold.supervisor.up_lock import AS_SERVICE, OWN_GUARD
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
@@ -127,7 +128,7 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
 
 def is_of_plain_init(settings: Settings) -> bool:
     """Whether `init` created the folder without --database."""
-    return os.path.lexists(settings.folder / "secrets/postgres.password")
+    return os.path.lexists(settings.folder / local_files.POSTGRES_PASSWORD)
 
 
 def _has_agent(settings: Settings) -> bool:
@@ -217,8 +218,8 @@ def _stores(service: Service, system: SystemSettings, settings: Settings) -> Ser
     return replace(
         service,
         arguments=("up", str(home.folder), "--stores-only"),
-        folders=(home.folder / "run", home.folder / "log"),
-        files=(home.folder / LOCK,),
+        folders=(home.folder / local_files.RUN, home.folder / local_files.LOGS),
+        files=(home.folder / local_files.UP_LOCK,),
         disks=tuple(home.storage(store.name).resolve() for store in home.local_stores),
     )
 

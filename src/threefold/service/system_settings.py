@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm
 from threefold.assembly.settings.system_files import is_crm_only, load_system
+from threefold.kernel import local_files
 from threefold.kernel.disk.variables_file import LOADED_FILE, read_variables, usable_variables
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.storage.stores.environment import IDENTITY
@@ -36,7 +37,7 @@ class SystemSettings:
 
     @property
     def environment_file(self) -> Path:
-        return self.file.with_suffix(".env")
+        return self.file.with_suffix(local_files.VARIABLES_SUFFIX)
 
     def needed_files(self, sections: Iterable[str]) -> tuple[Path, ...]:
         """The files that these sections refer to. Raises BadInput if they refer to a variable that is not set."""
@@ -78,7 +79,7 @@ def read_system(name: str, file: Path) -> SystemSettings:
 
     Raises BadInput, and Refused if others can read NAME.env.
     """
-    variables = read_variables(file.with_suffix(".env"), for_systemd=True)
+    variables = read_variables(file.with_suffix(local_files.VARIABLES_SUFFIX), for_systemd=True)
     with _overrides(variables):
         settings = load_crm(file) if is_crm_only(file) else load_system(name, file)
     return SystemSettings(name, file.absolute(), settings, variables)
@@ -89,8 +90,8 @@ def read_folder(folder: Path, more: Mapping[str, str] | None = None) -> SystemSe
 
     Raises BadInput.
     """
-    file = folder.resolve() / "threefold.toml"
-    variables = read_variables(file.with_suffix(".env")) | dict(more or {})
+    file = folder.resolve() / local_files.SETTINGS
+    variables = read_variables(file.with_suffix(local_files.VARIABLES_SUFFIX)) | dict(more or {})
     with _overrides(variables):
         settings = load(file)
     return SystemSettings(settings.system.name, file, settings, variables, in_folder=True)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.service.account import run_trial
@@ -165,7 +166,7 @@ def _units(plan: Installation, *roles: Role) -> list[str]:
 
 def _trial(folder: Path, plan: Installation, *standbys: str) -> str:
     """Run trial.py for the folder, and return why it failed, or ""."""
-    return run_trial(plan.services, plan.runtime, str(folder.absolute() / "threefold.toml"), *standbys)
+    return run_trial(plan.services, plan.runtime, str(folder.absolute() / local_files.SETTINGS), *standbys)
 
 
 async def _start(units: Sequence[str], clock: Clock) -> None:

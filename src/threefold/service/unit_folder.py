@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.installation import lasting_python
@@ -17,7 +18,6 @@ from threefold.service.systemctl import unit_states
 from threefold.service.units import HEADER, STORE_PORT, targets_dir_of, values_of, variables_of
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
-_SETTINGS: Final = "threefold.toml"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class InstalledUnit:
         if "--config" in words:
             return Path(words[words.index("--config") + 1])
         runs_up = self.role in {Role.STORES, Role.UP} and "up" in words
-        return Path(words[words.index("up") + 1], _SETTINGS) if runs_up else None
+        return Path(words[words.index("up") + 1], local_files.SETTINGS) if runs_up else None
 
     @property
     def folder(self) -> Path | None:
@@ -63,7 +63,7 @@ def installed_units(folder: Path) -> list[InstalledUnit]:
 def units_of(folder: Path) -> list[InstalledUnit]:
     """The units of this machine that run a folder of `threefold init`. Several systems can share another folder."""
     units = [unit for unit in installed_units(SYSTEM_UNITS) if unit.folder == folder.resolve()]
-    return units if (folder / _SETTINGS).exists() and len({unit.system for unit in units}) == 1 else []
+    return units if (folder / local_files.SETTINGS).exists() and len({unit.system for unit in units}) == 1 else []
 
 
 def served_settings() -> list[Path]:
@@ -74,7 +74,7 @@ def served_settings() -> list[Path]:
     found = set()
     for unit in installed_units(SYSTEM_UNITS):
         if unit.is_server and unit.role is not Role.STORAGE and str(lasting_python()) in unit.text:
-            if unit.config is None or unit.config.resolve().name != _SETTINGS:
+            if unit.config is None or unit.config.resolve().name != local_files.SETTINGS:
                 return []
             found.add(unit.config.resolve())
     return sorted(found)

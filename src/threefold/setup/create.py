@@ -18,6 +18,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.crypto import keyfile, wrapped_keys
 from threefold.kernel.crypto.hardening import keep_out_of_dumps
 from threefold.kernel.crypto.keys import Keyring, new_master
@@ -31,6 +32,13 @@ from threefold.storage.server.serve import create_bucket
 
 STORES: Final = ("S1", "S2", "S3")
 BUCKET: Final = "threefold"
+_FOLDER_MODES: Final = {
+    local_files.KEYS: 0o700,
+    local_files.SECRETS: 0o700,
+    local_files.STORAGE: 0o700,
+    local_files.RUN: 0o755,
+    local_files.LOGS: 0o755,
+}
 _MIN_PASSPHRASE: Final = 12
 _CRM_PORT: Final = 8080
 _FIRST_USER_PORT: Final = 1024
@@ -141,7 +149,7 @@ def create_home(
 def refuse_unless_new(folder: Path) -> None:
     """Check that a new system can be created in ``folder``. Raises Refused if it exists and is not empty."""
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
-        made = (folder / "threefold.toml").is_file()
+        made = (folder / local_files.SETTINGS).is_file()
         start = f"to start what it holds: threefold up {shlex.quote(str(folder))}; otherwise " if made else ""
         raise Refused(f"{folder} is not empty", hint=f"{start}name a new folder; nothing was changed")
 
@@ -164,13 +172,13 @@ def building(folder: Path, passphrase: str | None) -> Iterator[Path]:
             hint="choose a place where you may write: threefold init DIR",
         ) from None
     try:
-        for name, mode in (("keys", 0o700), ("secrets", 0o700), ("storage", 0o700), ("run", 0o755), ("log", 0o755)):
+        for name, mode in _FOLDER_MODES.items():
             (draft / name).mkdir(mode=mode)
         if passphrase is not None:
             _write_keys(draft, passphrase)
         yield draft
         if stays:
-            for entry in sorted(draft.iterdir(), key=lambda each: each.name == "threefold.toml"):
+            for entry in sorted(draft.iterdir(), key=lambda each: each.name == local_files.SETTINGS):
                 entry.rename(folder / entry.name)
             draft.rmdir()
             return
@@ -189,30 +197,30 @@ def building(folder: Path, passphrase: str | None) -> Iterator[Path]:
 def _write_keys(folder: Path, passphrase: str) -> None:
     keep_out_of_dumps()
     keyring = Keyring(new_master(secrets.token_bytes))
-    write_secret(folder / "keys/master.key", keyfile.encode(keyring).strip())
+    write_secret(folder / local_files.MASTER_KEY, keyfile.encode(keyring).strip())
     wrapped = wrapped_keys.wrap(keyring, Passphrase(passphrase), salt=secrets.token_bytes(wrapped_keys.SALT_BYTES))
-    write_secret(folder / "keys/master.wrapped", wrapped.decode())
+    write_secret(folder / local_files.WRAPPED_KEY, wrapped.decode())
 
 
 def create_store(folder: Path, name: str) -> None:
     """The bucket and the access key of a storage server that `threefold up` runs."""
-    create_bucket(folder / "storage" / name, BUCKET)
-    write_secret(folder / f"secrets/{name}.key", f"{name}{secrets.token_hex(8)}")
-    write_secret(folder / f"secrets/{name}.secret", secrets.token_urlsafe(32))
+    create_bucket(folder / local_files.STORAGE / name, BUCKET)
+    write_secret(folder / local_files.secret_file(f"{name}.key"), f"{name}{secrets.token_hex(8)}")
+    write_secret(folder / local_files.secret_file(f"{name}.secret"), secrets.token_urlsafe(32))
 
 
 def _fill(folder: Path, ports: Ports, standby: str, policy: str, unattended: Unattended) -> None:
     for name, secret in unattended.secrets().items():
-        write_secret(folder / "secrets" / name, secret)
+        write_secret(folder / local_files.SECRETS / name, secret)
     for user in ("postgres", REPLICATION_USER, CRM_USER):
-        write_secret(folder / f"secrets/{user}.password", secrets.token_urlsafe(24))
-    write_secret(folder / "secrets/records.token", secrets.token_urlsafe(32))
+        write_secret(folder / local_files.secret_file(f"{user}.password"), secrets.token_urlsafe(24))
+    write_secret(folder / local_files.RECORDS_TOKEN, secrets.token_urlsafe(32))
     for name in STORES:
         create_store(folder, name)
     stores = "".join(
         _STORE_TOML.format(name=name, bucket=BUCKET, port=port) for name, port in zip(STORES, ports.stores, strict=True)
     )
-    (folder / "threefold.toml").write_text(
+    (folder / local_files.SETTINGS).write_text(
         _TOML.format(
             primary_port=ports.primary,
             user=REPLICATION_USER,

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from threefold.assembly.settings.desk import KEY_FILE
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.toml_tables import Tables, to_text
+from threefold.kernel import local_files
 from threefold.setup.create import Ports, building, write_secret
 from threefold.setup.home import CRM_USER, REPLICATION_USER, SUPERUSER
 from threefold.setup.init_database.folder import HEAD, KEYS, create_stores, store_tables
@@ -51,10 +52,10 @@ def creating_desk(folder: Path, choices: DeskChoices, passphrase: str) -> Iterat
         files[SMTP_PASSWORD_FILE] = choices.smtp_password
     with ExitStack() as disks, building(folder, passphrase) as draft:
         for name, secret in files.items():
-            write_secret(draft / "secrets" / name, secret)
+            write_secret(draft / local_files.SECRETS / name, secret)
         create_stores(draft, choices.stores, disks, folder)
-        (draft / "threefold.toml").write_text(f"{HEAD}\n{to_text(_tables(choices))}", encoding="utf-8")
-        yield load(draft / "threefold.toml")
+        (draft / local_files.SETTINGS).write_text(f"{HEAD}\n{to_text(_tables(choices))}", encoding="utf-8")
+        yield load(draft / local_files.SETTINGS)
 
 
 def _tables(choices: DeskChoices) -> Tables:
@@ -65,7 +66,7 @@ def _tables(choices: DeskChoices) -> Tables:
         "listen": f"{host}:{ports.crm}",
         "public_url": choices.url,
         "dsn": f"{server} user={CRM_USER} dbname={CRM_USER}",
-        "password": f"file:secrets/{CRM_USER}.password",
+        "password": local_files.secret_reference(f"{CRM_USER}.password"),
         "site": _SITE,
         "mail": choices.mail,
     }
@@ -75,7 +76,7 @@ def _tables(choices: DeskChoices) -> Tables:
         "system": {
             "name": choices.name,
             "dsn": f"{server} user={REPLICATION_USER} dbname=postgres",
-            "password": f"file:secrets/{REPLICATION_USER}.password",
+            "password": local_files.reference(local_files.REPLICATION_PASSWORD),
             "site": _SITE,
             "data_dir": "primary",
             "log_between_copies": False,

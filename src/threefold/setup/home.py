@@ -1,26 +1,6 @@
-"""The folder that `threefold init` creates, and the paths in it.
+"""The folder that `threefold init` creates, with its settings. kernel/local_files.py lists what is in it.
 
-::
-
-    threefold.toml          the settings, which name all other files
-    recovery-sheet.html     the page to print, with which the system comes back on another machine
-    keys/master.key         encrypts everything that leaves this machine (base64, 32 bytes)
-    keys/master.wrapped     the same key, encrypted with the passphrase; a copy goes into every store
-    secrets/                passwords, storage keys and the token of the records service, one in each file
-    superuser               the name of an existing database's superuser, unless it is postgres
-    storage/S1 S2 S3        the disks of the three storage servers
-    primary/                PostgreSQL's data folder
-    crm/                    the CRM's erasure ledger, which must be outside of the database
-    console/                the console's links, jobs and copies
-    guard/                  what the guard knows; it runs with [system] max_wait
-    up.lock                 locked by the running `threefold up`, with its process id
-    run/S1.pid ...          process ids, for example to kill a process in a test
-    log/                    PostgreSQL's log
-    primary.log             PostgreSQL's log during the recovery of a lost primary
-    schedule.json           when each regular job is due
-
-For an existing database the folder has no ``primary/``, and ``storage/`` has only the stores that run on this machine,
-each as a folder, or as a link to the ``folder`` of its [[store]].
+An entry of ``storage/`` is a folder, or a link to the ``folder`` of its [[store]].
 """
 
 from __future__ import annotations
@@ -36,11 +16,11 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from threefold.assembly.settings import IF_LOST
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.store import Store
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.setup.home_folder import HomeFolder
 
 SUPERUSER = "postgres"
-SUPERUSER_FILE = "superuser"
 REPLICATION_USER = "threefold"
 CRM_USER = "crm"  # also the name of its database
 
@@ -58,7 +38,7 @@ class Home(HomeFolder):
         Raises BadInput if it has no settings, or if it has its own primary and the folder of another store is missing.
         An existing database may be waiting for the other two stores, so they must start.
         """
-        config = folder / "threefold.toml"
+        config = folder / local_files.SETTINGS
         if not config.exists():
             hint = f"create one: threefold init {folder}; {IF_LOST}"
             raise BadInput(f"there is no threefold.toml in {folder}", hint=hint)
@@ -78,13 +58,13 @@ class Home(HomeFolder):
 
     @property
     def primary(self) -> Path:
-        return self.folder / "primary"
+        return self.folder / local_files.PRIMARY
 
     @property
     def owns_primary(self) -> bool:
         """Whether `threefold up` creates and runs the database. False: it protects an existing one."""
-        return self.settings.system.data_dir == Path("primary") or (
-            os.path.lexists(self.primary) and os.path.lexists(self.folder / "secrets/postgres.password")
+        return self.settings.system.data_dir == Path(local_files.PRIMARY) or (
+            os.path.lexists(self.primary) and os.path.lexists(self.folder / local_files.POSTGRES_PASSWORD)
         )
 
     @property
@@ -97,7 +77,7 @@ class Home(HomeFolder):
             return True
         if not (store.endpoint or "").startswith("http://127.0.0.1:"):
             return False
-        if store.folder is not None or not (self.folder / "storage").is_dir():
+        if store.folder is not None or not (self.folder / local_files.STORAGE).is_dir():
             return store.folder is not None
         return os.path.lexists(self.storage(store.name)) or store.provider == f"own-{store.name}"
 
@@ -144,7 +124,7 @@ class Home(HomeFolder):
 
     def secret(self, name: str) -> str:
         """The content of a file in secrets/."""
-        return self.settings.secret(f"file:secrets/{name}")
+        return self.settings.secret(local_files.secret_reference(name))
 
     def address(self, store: Store) -> str:
         """HOST:PORT of a local storage server."""
@@ -189,7 +169,7 @@ def admin_option(folder: Path) -> str:
 def superuser_of(folder: Path) -> str:
     """Return the name of the superuser of a folder's database."""
     try:
-        name = (folder / SUPERUSER_FILE).read_text(encoding="utf-8").strip()
+        name = (folder / local_files.SUPERUSER).read_text(encoding="utf-8").strip()
     except (OSError, ValueError):
         name = ""
     return name or SUPERUSER

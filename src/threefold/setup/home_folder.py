@@ -1,4 +1,4 @@
-"""The paths in the folder of `threefold init` that do not depend on its settings. home.py shows the layout."""
+"""The paths in the folder of `threefold init` that do not depend on its settings."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from threefold.kernel import local_files
 from threefold.kernel.disk.spare_files import SpareFiles
 
 
@@ -17,14 +18,14 @@ class HomeFolder:
 
     @property
     def config(self) -> Path:
-        return self.folder / "threefold.toml"
+        return self.folder / local_files.SETTINGS
 
     @property
     def schedule_file(self) -> Path:
-        return self.folder / "schedule.json"
+        return self.folder / local_files.SCHEDULE
 
     def storage(self, name: str) -> Path:
-        return self.folder / "storage" / name
+        return self.folder / local_files.STORAGE / name
 
     def has_storage(self, name: str) -> bool:
         """Decide whether the local store ``name`` has data.
@@ -40,11 +41,11 @@ class HomeFolder:
 
     def log_file(self, name: str) -> Path:
         """Creates the folder if it is missing."""
-        (self.folder / "log").mkdir(exist_ok=True)
-        return self.folder / "log" / f"{name}.log"
+        (self.folder / local_files.LOGS).mkdir(exist_ok=True)
+        return self.folder / local_files.LOGS / f"{name}.log"
 
     def pid_file(self, name: str) -> Path:
-        return self.folder / "run" / f"{name}.pid"
+        return self.folder / local_files.RUN / f"{name}.pid"
 
     def note_process(self, name: str, pid: int) -> None:
         """Write the process id to run/, for users, scripts and `threefold down`. A failure stops no process."""

@@ -13,6 +13,7 @@ import tomlkit
 from threefold.assembly.settings.desk import KEY_FILE
 from threefold.assembly.settings.sections import load_tables
 from threefold.assembly.settings.toml_tables import off_paths, with_key, without_off
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import Owner, owner_of, replace_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
@@ -77,8 +78,8 @@ def set_desk(config: Path, url: str, key: str) -> None:
 
 def _secret_path(config: Path, name: str) -> str:
     """Return the path of a secret's file. The systems of /etc/threefold share a folder, so they add their names."""
-    prefix = "" if config.resolve().name == "threefold.toml" else f"{config.resolve().stem}."
-    return f"secrets/{prefix}{name}"
+    prefix = "" if config.resolve().name == local_files.SETTINGS else f"{config.resolve().stem}."
+    return local_files.secret_file(f"{prefix}{name}")
 
 
 def _has_had_webhook(text: str) -> bool:

@@ -12,6 +12,7 @@ from pydantic import ValidationError
 
 from threefold.assembly.settings.alerts import REFERENCE_PREFIXES, Alerts
 from threefold.assembly.settings.values import wait_limit
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.parsing.text_file import plain_blanks
@@ -51,7 +52,7 @@ class Unattended:
 
     def alerts_keys(self) -> dict[str, Any]:
         """Return the keys for [alerts]. They refer to the files of `secrets`."""
-        return self._alerts() | {key: f"file:secrets/alerts.{key}" for key in self._secret_values()}
+        return self._alerts() | {key: local_files.secret_reference(f"alerts.{key}") for key in self._secret_values()}
 
     def alerts_table(self) -> str:
         """The section [alerts], if there is a receiver."""

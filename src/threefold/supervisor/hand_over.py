@@ -11,16 +11,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import READABLE, replace_file
-from threefold.kernel.process.planned import HAND_OVER, handed_over
+from threefold.kernel.process.planned import handed_over
 
 UP: Final = "threefold-up"
 
 
 def request(folder: Path, names: Iterable[str]) -> None:
     """Ask `up` to give these servers up."""
-    (folder / HAND_OVER).parent.mkdir(exist_ok=True)
-    replace_file(folder / HAND_OVER, "".join(f"{name}\n" for name in names), mode=READABLE, durable=False)
+    (folder / local_files.HAND_OVER).parent.mkdir(exist_ok=True)
+    replace_file(folder / local_files.HAND_OVER, "".join(f"{name}\n" for name in names), mode=READABLE, durable=False)
 
 
 def requested(folder: Path) -> list[str]:
@@ -35,4 +36,4 @@ def is_complete(folder: Path) -> bool:
 
 def clear(folder: Path) -> None:
     with suppress(OSError):
-        (folder / HAND_OVER).unlink()
+        (folder / local_files.HAND_OVER).unlink()

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import psutil
 
+from threefold.kernel import local_files
 from threefold.kernel.errors import Refused
 from threefold.supervisor.processes import running_pid
 from threefold.supervisor.shutdown import names_folder
@@ -17,7 +18,7 @@ def refuse_if_running(folder: Path) -> None:
     # After a reboot, an old id may belong to this command, its shell or its watcher, which all name the folder.
     this = psutil.Process()
     own = {each.pid for each in (this, *this.parents(), *this.children())} | {each.id for each in this.threads()}
-    for file in sorted((folder / "run").glob("*.pid")):
+    for file in sorted((folder / local_files.RUN).glob("*.pid")):
         pid = running_pid(file)
         if pid is not None and pid not in own and names_folder(pid, folder):
             raise Refused(

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.supervisor.shutdown import switched_agents
 
@@ -32,7 +33,7 @@ class LogPlaces:
 
     def files(self) -> list[Path]:
         """List the logs in log/, the guard's, and those of the recovery site: its PostgreSQL and its agents."""
-        found = [*(self.folder / "log").glob("*.log"), self.guard_log]
+        found = [*(self.folder / local_files.LOGS).glob("*.log"), self.guard_log]
         if standby := self.standby:
             found += [standby.with_name(standby.name + suffix) for suffix in (".log", ".agent.log")]
         return [*found, *(lock.with_suffix(".log") for lock in switched_agents(*self.data_dirs))]

@@ -21,6 +21,7 @@ from psycopg.conninfo import make_conninfo
 from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.folder.destination import MARKER, disk_errors
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -142,7 +143,7 @@ class LocalPrimary:
     async def _create(self) -> None:
         """Create the database under another name and rename it, so that an interruption leaves no incomplete one."""
         place = self._home.primary.resolve()  # the folder may be a link to another disk
-        draft = place.with_name(f"{place.name}.threefold-new")
+        draft = place.with_name(place.name + local_files.DRAFT_SUFFIX)
         server = self._server_on(draft)
         server.kill()  # left by an earlier run that was killed
         with disk_errors(draft):

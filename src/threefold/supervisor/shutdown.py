@@ -18,6 +18,7 @@ from typing import Final
 
 import psutil
 
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.spare_files import SpareFiles
 from threefold.kernel.errors import Unavailable
@@ -47,15 +48,15 @@ class RunningServer:
 def servers(folder: Path, standby: Path | None = None) -> list[RunningServer]:
     """The running servers, in the order in which to stop them. ``standby``: the data folder of its PostgreSQL."""
     found = {}
-    agents = switched_agents(folder / "primary", standby) if standby is not None else []
-    for file in sorted((folder / "run").glob("*.pid")) + agents:
+    agents = switched_agents(folder / local_files.PRIMARY, standby) if standby is not None else []
+    for file in sorted((folder / local_files.RUN).glob("*.pid")) + agents:
         process = _process(file)
         if process is not None and names_folder(process.pid, folder):
             is_store = "storage" in _arguments(process)
             rank = _RANK_OF_STORES if is_store else _RANKS.get(file.stem.partition("_")[0], 0)
             found[process.pid] = RunningServer(file.stem, process, rank, database=file.stem == "primary")
-    places = [("primary", folder / "primary"), ("primary", folder / "primary.threefold-new")]
-    if (folder / "secrets").is_dir() and not os.path.lexists(folder / "secrets/postgres.password"):
+    places = [("primary", folder / local_files.PRIMARY), ("primary", folder / local_files.NEW_PRIMARY)]
+    if (folder / local_files.SECRETS).is_dir() and not os.path.lexists(folder / local_files.POSTGRES_PASSWORD):
         places = []  # an existing database is not ours to stop, even if it was recovered into this folder
     places += [("standby's PostgreSQL", standby)] if standby is not None else []
     for name, data_dir in places:
@@ -72,7 +73,7 @@ def switched_agents(*data_dirs: Path) -> list[Path]:
 def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] = lambda _: None) -> list[str]:
     """Stop all servers, and return their names."""
     stopped = _stop_in_order(servers(folder, standby), note)
-    for file in (folder / "run").glob("*.pid"):
+    for file in (folder / local_files.RUN).glob("*.pid"):
         if _process(file) is None:  # includes a storage server that ended earlier and was waiting for its restart
             SpareFiles(folder).remove(file)
     return stopped

@@ -12,10 +12,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from threefold.assembly.bootstrap.crm_plugin import runs_crm
+from threefold.kernel import local_files
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
-from threefold.setup.home import SUPERUSER, Home
+from threefold.setup.home import Home
 from threefold.setup.ports import localhost_problem, port_problem
 from threefold.supervisor.preflight import Listener, Obstacle, port_obstacles, running_obstacle
 from threefold.supervisor.records_commands import api_database
@@ -75,7 +76,7 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
 
 
 def _folders(home: Home, new_store: str | None) -> Iterator[Obstacle]:
-    needed = [home.folder / name for name in ("run", "log")]
+    needed = [home.folder / name for name in (local_files.RUN, local_files.LOGS)]
     needed += [
         home.storage(store.name)
         for store in home.local_stores
@@ -99,7 +100,8 @@ def _files(home: Home, *, stores_only: bool) -> Iterator[Obstacle]:
     references: list[str | None] = [each for store in settings.store for each in store.references.values()]
     references += [settings.system.password, settings.crm.password if settings.crm and runs_crm(settings) else None]
     references.append(settings.records_token if api_database(settings) else None)
-    references += [f"file:secrets/{SUPERUSER}.password", settings.keys.wrapped] if home.owns_primary else []
+    if home.owns_primary:
+        references += [local_files.reference(local_files.POSTGRES_PASSWORD), settings.keys.wrapped]
     if not stores_only and not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
         references.append(settings.keys.master)
     for reference in dict.fromkeys(filter(None, references)):

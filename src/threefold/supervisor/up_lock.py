@@ -17,12 +17,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final, cast
 
+from threefold.kernel import local_files
 from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.disk.spare_files import overwrite
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.process.child_process import python_command, start_child
 
-LOCK: Final = "up.lock"
 AS_SERVICE: Final = "THREEFOLD_UP_IS_SERVICE"  # set in the unit that runs `up`
 OWN_GUARD: Final = "THREEFOLD_UP_GUARD"  # "0": a service or a container runs the guard, so `up` starts none
 # A shell waits for the end of its input with a fraction of Python's memory.
@@ -61,7 +61,7 @@ class HeldLock:
 def hold_up_lock(folder: Path, standby: Path | None) -> Iterator[HeldLock]:
     """Hold the lock. Raises Refused if another `up` runs, BadInput if the folder is not writable."""
     try:
-        lock = os.open(folder / LOCK, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o644)
+        lock = os.open(folder / local_files.UP_LOCK, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o644)
     except OSError as error:
         raise BadInput(
             f"cannot write to {folder}: {(error.strerror or 'unknown reason').lower()}",
@@ -111,7 +111,7 @@ def _watched(folder: Path, lock: int) -> Iterator[HeldLock]:
 def read_holder(folder: Path) -> LockHolder:
     """Read the lock file. The result is empty if `up` ended cleanly or never ran."""
     with suppress(OSError, ValueError, TypeError, KeyError):
-        found = json.loads((folder / LOCK).read_text())
+        found = json.loads((folder / local_files.UP_LOCK).read_text())
         standby = Path(found["standby"]) if found["standby"] else None
         return LockHolder(int(found["pid"]), standby, bool(found.get("hands_over")))
     return LockHolder()
@@ -120,7 +120,7 @@ def read_holder(folder: Path) -> LockHolder:
 def is_free(folder: Path) -> bool:
     """Whether neither `threefold up` nor its watcher runs."""
     try:
-        lock = os.open(folder / LOCK, os.O_RDONLY | os.O_CLOEXEC)
+        lock = os.open(folder / local_files.UP_LOCK, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return True
     try:

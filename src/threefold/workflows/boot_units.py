@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel import local_files
 
 RESTART_UP: Final = "stop `threefold up` and start it again"
 _SHARED: Final = "threefold-protect-all"
@@ -38,7 +39,7 @@ def service_restart(settings: Settings) -> str:
     """Spell the command that restarts the services of a system that has some."""
     if enabled_units(settings).get("protect") == _SHARED:
         return "threefold service restart --all"
-    has_folder = os.path.lexists(settings.folder / "threefold.toml")
+    has_folder = os.path.lexists(settings.folder / local_files.SETTINGS)
     target = settings.system.name if _is_system_of_host(settings) and not has_folder else str(settings.folder)
     return f"threefold service restart {shlex.quote(target)}"
 
@@ -47,7 +48,7 @@ def restart_advice(settings: Settings, verb: str = "protect") -> str:
     """Say in a clause how the running `threefold VERB` gets changed settings."""
     if enabled_units(settings).keys() & {"protect", "up"}:
         return f"run `{service_restart(settings)}`"
-    if os.path.lexists(settings.folder / "up.lock") and verb not in {"sentinel", "standby"}:
+    if os.path.lexists(settings.folder / local_files.UP_LOCK) and verb not in {"sentinel", "standby"}:
         return RESTART_UP
     return f"restart `threefold {verb}`"
 
@@ -55,7 +56,7 @@ def restart_advice(settings: Settings, verb: str = "protect") -> str:
 def _runs_folder(unit: str, folder: Path) -> bool:
     command = next((line for line in unit.split("\n") if line.startswith("ExecStart=")), "")
     with suppress(ValueError):
-        return bool({str(folder), str(folder / "threefold.toml")} & set(shlex.split(command.replace("%%", "%"))))
+        return bool({str(folder), str(folder / local_files.SETTINGS)} & set(shlex.split(command.replace("%%", "%"))))
     return False
 
 

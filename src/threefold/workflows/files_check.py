@@ -20,6 +20,7 @@ from threefold.engine.check.files_survey import Survey
 from threefold.engine.health.acceptance import meaningless, quoted
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
 from threefold.engine.health.files_condition import fault_id
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.finding import Finding, Severity
 
@@ -113,5 +114,5 @@ def _not_here(files: FileSet, agent: AgentStatus | None) -> str:
 def _server_folders(settings: Settings) -> dict[Path, str]:
     data = {site.data_dir: "a data folder of PostgreSQL" for site in settings.sites() if site.data_dir}
     return data | {
-        settings.folder / "storage" / each.name: "the folder of a Threefold store" for each in settings.store
+        settings.folder / local_files.STORAGE / each.name: "the folder of a Threefold store" for each in settings.store
     }

@@ -21,6 +21,7 @@ from threefold.engine.production.standing import Standing
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
+from threefold.kernel import local_files
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
@@ -33,7 +34,7 @@ def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: S
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
     if _is_run_by_up(settings):
         folder = quote(str(settings.folder))
-        runs_only_with_up = settings.system.data_dir == Path("primary")
+        runs_only_with_up = settings.system.data_dir == Path(local_files.PRIMARY)
         detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
@@ -57,7 +58,7 @@ def _take_over_command(settings: Settings) -> str:
 
 def _is_run_by_up(settings: Settings) -> bool:
     """Decide whether `threefold up` has ever run this folder, instead of a plain `threefold protect`."""
-    return os.path.lexists(settings.folder / "up.lock")
+    return os.path.lexists(settings.folder / local_files.UP_LOCK)
 
 
 async def judge_active_primary(parts: Components) -> Judgement | None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import tomlkit
 
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.setup.create import create_home, random_ports
 from threefold_crm.demo.incident_day import IncidentDay
@@ -24,7 +25,7 @@ async def play_incident(folder: Path, narrator: Narrator, clock: Clock, *, keep:
     narrator.doing("creating keys, passwords and three disks")
     await asyncio.to_thread(create_home, folder, ports=random_ports(), standby="warm", policy="automatic")
     async with mail_server(clock) as mail, telephone_system(folder / "telephone") as telephone:
-        _complete_settings(folder / "threefold.toml", mail.settings, telephone.settings)
+        _complete_settings(folder / local_files.SETTINGS, mail.settings, telephone.settings)
         async with running_sites(folder, narrator, clock, keep=keep) as demo:
             day = await _morning(demo, telephone, mail)
             await _disaster(day)

@@ -15,10 +15,10 @@ from pathlib import Path
 import psycopg
 
 from threefold.assembly.settings.sections import CrmSettings
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.words import first_line
-from threefold.kernel.protocols.desk_protocol import STATE_FILE
 from threefold.operations.offsite_plan.web import PLAN_ENTRANCE
 from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks
@@ -224,7 +224,7 @@ def _site_link(
     deps = LinkDeps(
         database,
         clock,
-        file=settings.path(Path(STATE_FILE)),
+        file=settings.path(Path(local_files.DESK_STATE)),
         key=partial(settings.secret, str(settings.desk.key)),
         silence_s=settings.desk.silence.total_seconds(),
         erase=partial(erasure.erase, ledger=ledger, hooks=ledger_replay.HOOKS),

@@ -19,9 +19,10 @@ from tests.support.command_tree import commands
 from tests.support.docs.grammar import parser, problem
 from threefold.cli.records import view as records_view
 from threefold.cli.shared.invocation import for_shell, invocation, use_settings
+from threefold.kernel import local_files
 from threefold.kernel.output.hints import Shell, as_typed, commands_in
 from threefold.kernel.output.user_shell import program_for_sudo
-from threefold.setup.home import SUPERUSER_FILE, admin_option
+from threefold.setup.home import admin_option
 
 _SUDO = Shell(sudo="sudo ", is_root=False, settings="--config F", folder="dr", system="dr")
 # Runs each argument as a command line of the user nobody, who may be unable to read Python's modules.
@@ -96,7 +97,7 @@ def test_the_command_that_applies_an_undo_has_sudo(monkeypatch) -> None:
 
 def test_a_hint_names_the_superuser_that_init_has_found(tmp_path: Path) -> None:
     assert admin_option(tmp_path) == "--admin postgres"
-    (tmp_path / SUPERUSER_FILE).write_text("db admin\n")
+    (tmp_path / local_files.SUPERUSER).write_text("db admin\n")
     assert admin_option(tmp_path) == "--admin 'db admin'"
 
 

@@ -26,6 +26,7 @@ LIMITS = {
     "crm.mail": 375,
     "crm.run": 925,
     "demo.run": 725,
+    "desk.run": 350,
     "down.run": 150,
     "drill.run": 575,
     "eject.run": 400,

@@ -16,13 +16,14 @@ from threefold.assembly.bootstrap.no_credentials import lacks_credentials
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.sources.source import excluding
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.storage.stores.environment import GOOGLE_KEY_FILES
 
-_KEY_OF_INIT: Final = "file:keys/master.key"
-_SECRET_FOLDERS: Final = ("secrets", "keys", "storage")
-_FOLDERS_OF_INIT: Final = (*_SECRET_FOLDERS, "run", "log")
+_KEY_OF_INIT: Final = local_files.reference(local_files.MASTER_KEY)
+_SECRET_FOLDERS: Final = (local_files.SECRETS, local_files.KEYS, local_files.STORAGE)
+_FOLDERS_OF_INIT: Final = (*_SECRET_FOLDERS, local_files.RUN, local_files.LOGS)
 # Where the default credential chain of each kind of store finds a key.
 _KEY_VARIABLES: Final = {
     "s3": ("AWS_SECRET_ACCESS_KEY",),
@@ -101,7 +102,10 @@ def _own_paths(settings: Settings) -> Iterator[Path]:
     keys = (each for store in settings.store for each in store.references.values())
     references = (each for each in (*keys, settings.keys.master) if each and each.startswith("file:"))
     yield from (settings.path(Path(each.removeprefix("file:"))).absolute() for each in references)
-    yield from (folder / "threefold.env", Path(f"/etc/threefold/{settings.system.name}.env"))
+    yield from (
+        folder / local_files.VARIABLES,
+        Path(f"/etc/threefold/{settings.system.name}{local_files.VARIABLES_SUFFIX}"),
+    )
     if settings.keys.master == _KEY_OF_INIT and all(os.path.lexists(folder / each) for each in _FOLDERS_OF_INIT):
         yield from (folder, *(folder / name for name in _SECRET_FOLDERS))
     if any(store.secret_access_key is None and store.url.startswith("gs:") for store in settings.store):

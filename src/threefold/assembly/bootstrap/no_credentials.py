@@ -18,6 +18,7 @@ from urllib.parse import quote
 
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
+from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.notes import StoreAway
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
@@ -47,7 +48,7 @@ def _is_unset(settings: Settings, reference: str) -> bool:
     if kind == "env":
         return name not in os.environ
     with suppress(OSError):  # this user may not look, which is reported where the secret is read
-        return bool(re.fullmatch(r"secrets/[\w.-]+", name)) and not (settings.folder / name).exists()
+        return bool(re.fullmatch(rf"{local_files.SECRETS}/[\w.-]+", name)) and not (settings.folder / name).exists()
     return False
 
 

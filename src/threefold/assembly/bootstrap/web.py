@@ -8,6 +8,7 @@ from typing import Final
 
 from threefold.assembly.settings.desk import Desk
 from threefold.assembly.settings.web import Console, WebServer
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
 from threefold.ui.web import server
@@ -46,7 +47,9 @@ def console_folder_of(section: Console, settings_folder: Path, config: Path | No
     """
     if section.folder is not None:
         return settings_folder / section.folder.expanduser()
-    name = "console" if config is None or config.stem == "threefold" else f"console-{config.stem}"
+    name = local_files.CONSOLE
+    if config is not None and config.stem != Path(local_files.SETTINGS).stem:
+        name += f"-{config.stem}"
     return (STATE_DIR if settings_folder.is_relative_to("/etc") else settings_folder) / name
 
 

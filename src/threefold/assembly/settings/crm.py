@@ -8,6 +8,7 @@ from pydantic import Field, model_validator
 
 from threefold.assembly.settings.crm_mail import CrmMail
 from threefold.assembly.settings.values import Address, Dsn, Listen, Reference, Section
+from threefold.kernel import local_files
 
 
 class Crm(Section):
@@ -42,7 +43,7 @@ class Crm(Section):
         "does not pass Host on.",
     )
     erasures: Path = Field(
-        default=Path("crm/erasures.jsonl"),
+        default=Path(local_files.ERASURES),
         description="The file of the erasure ledger: ids of customers who were erased on request, with the times. "
         "Without stores, keep it on another disk than the database; it is replayed after every recovery.",
     )

@@ -11,6 +11,7 @@ from pydantic import Field, model_validator
 from threefold.assembly.settings.alerts import Mailbox, MailServerAddress
 from threefold.assembly.settings.mail_oauth import OAuth, check_logins
 from threefold.assembly.settings.values import Duration, Reference, Section
+from threefold.kernel import local_files
 
 Tls = Literal["starttls", "tls", "none"]
 
@@ -47,7 +48,7 @@ class CrmMail(Section):
         "limit of Gmail or Microsoft 365.",
     )
     journal: Path = Field(
-        default=Path("crm/sent-mail"),
+        default=Path(local_files.SENT_MAIL),
         description="A folder that notes each message that the SMTP server took, until the database has recorded it.",
     )
     imap_server: MailServerAddress | None = Field(

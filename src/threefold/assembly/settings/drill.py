@@ -9,6 +9,7 @@ from typing import Annotated, Final
 from pydantic import BeforeValidator, Field, field_validator, model_validator
 
 from threefold.assembly.settings.values import Address, Duration, Label, Name, Section, duration
+from threefold.kernel import local_files
 
 DEFAULT_PLAN: Final = "default"
 _INTERVAL_DAYS: Final = {
@@ -124,7 +125,8 @@ class Drill(Section):
         "after that day. Absent: `every` after the last passed drill.",
     )
     reports: Path = Field(
-        default=Path("drills"), description="The folder for the reports. Each system has a subfolder with its name."
+        default=Path(local_files.DRILLS),
+        description="The folder for the reports. Each system has a subfolder with its name.",
     )
     work_dir: Path | None = Field(
         default=None,

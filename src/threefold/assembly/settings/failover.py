@@ -9,6 +9,7 @@ from typing import Literal
 from pydantic import Field
 
 from threefold.assembly.settings.values import Duration, Section
+from threefold.kernel import local_files
 
 
 class Failover(Section):
@@ -49,7 +50,8 @@ class Failover(Section):
         "loses them.",
     )
     spool_dir: Path = Field(
-        default=Path("spool"), description="The spool's folder. It has to be on a disk that outlives the DRaaS server."
+        default=Path(local_files.SPOOL),
+        description="The spool's folder. It has to be on a disk that outlives the DRaaS server.",
     )
     spool_max_mib: int = Field(
         default=4096, ge=16, description="The maximum size of the spool, in MiB. When it is full, commits wait."

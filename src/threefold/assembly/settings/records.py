@@ -8,6 +8,7 @@ from pathlib import Path
 from pydantic import Field
 
 from threefold.assembly.settings.values import Dsn, Duration, Listen, Reference, Section
+from threefold.kernel import local_files
 
 
 class Records(Section):
@@ -30,7 +31,8 @@ class Records(Section):
         "/var/tmp.",
     )
     audit: Path = Field(
-        default=Path("records-audit.jsonl"), description="The audit file, which lists each applied undo and restore."
+        default=Path(local_files.RECORDS_AUDIT),
+        description="The audit file, which lists each applied undo and restore.",
     )
     lock_timeout: Duration = Field(
         default=timedelta(seconds=5), description="How long to wait for a row that is locked. A duration."

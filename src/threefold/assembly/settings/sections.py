@@ -52,6 +52,7 @@ from threefold.assembly.settings.values import (
     warn_of_secret,
 )
 from threefold.assembly.settings.web import Console, Plan, PlanIfValid
+from threefold.kernel import local_files
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
@@ -100,7 +101,8 @@ class System(Section):
         'duration of at least 5s. Absent, or "forever": without a limit.',
     )
     guard_dir: Path = Field(
-        default=Path("guard"), description="The folder in which `threefold guard` keeps what it must know at a restart."
+        default=Path(local_files.GUARD),
+        description="The folder in which `threefold guard` keeps what it must know at a restart.",
     )
     # `init` writes this key. It is not in [retention], so that a script can still append that section to a new file.
     log_between_copies: bool = Field(

@@ -13,6 +13,7 @@ from threefold.assembly.settings import IF_LOST
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.service.unit_folder import units_of
@@ -23,7 +24,7 @@ from threefold.supervisor.up_lock import is_free, read_holder
 def down(given: DownOptions) -> None:
     output = given.output
     home = given.folder.resolve()
-    if not (home / "threefold.toml").exists() and not (home / "run").is_dir():
+    if not (home / local_files.SETTINGS).exists() and not (home / local_files.RUN).is_dir():
         raise BadInput(
             f"there is no threefold.toml in {given.folder}", hint=f"name the folder: threefold down DIR; {IF_LOST}"
         )
@@ -59,7 +60,7 @@ def _assurance(home: Path) -> str:
     from threefold.assembly.settings.sections import load  # noqa: PLC0415
 
     with suppress(ThreefoldError):
-        if is_known_not_production(load(home / "threefold.toml")):
+        if is_known_not_production(load(home / local_files.SETTINGS)):
             return ""
     return " No confirmed change is lost."
 
@@ -91,7 +92,7 @@ def _copy_folders(home: Path) -> list[Path]:
     from threefold.assembly.settings.sections import load  # noqa: PLC0415
 
     try:
-        settings = load(config := home / "threefold.toml")
+        settings = load(config := home / local_files.SETTINGS)
     except ThreefoldError:
         return sorted(home.glob("console/copies/*"))
     return [copies_folder(console_folder_of(settings.console, settings.folder, config), settings.system.name)]

@@ -15,6 +15,7 @@ from threefold.assembly.settings.drill import drill_interval
 from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.drill.options import ScheduleOptions
 from threefold.cli.shared.find_settings import systems_folder
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
@@ -134,7 +135,7 @@ def _lines(settings: Settings, config: Path, facts: dict[str, Any]) -> Iterator[
     yield "[yellow]This machine has no timer for drills.[/] To start them here without attention:"
     if config.absolute().parent == systems_folder():
         yield f"  with systemd:  threefold service install {shlex.quote(config.stem)} --role drill"
-    elif config.name == "threefold.toml":
+    elif config.name == local_files.SETTINGS:
         yield f"  with systemd:  threefold service install {shlex.quote(str(config.absolute().parent))}"
     else:
         yield f"  with systemd:  keep the settings as {systems_folder() / settings.system.name}.toml, and run"

@@ -17,6 +17,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.cli.drill.options import PublicKeyOptions, VerifyOptions
 from threefold.cli.shared.common import ask_opener
 from threefold.cli.shared.options import KeyOptions
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, NotFound
@@ -80,7 +81,7 @@ async def public_key(given: PublicKeyOptions) -> None:
 
 
 def _settings(given: KeyOptions) -> Settings:
-    if given.config == Path("threefold.toml") and not given.config.exists():
+    if given.config == Path(local_files.SETTINGS) and not given.config.exists():
         raise BadInput(
             "a public key or the settings are required: the key inside a report proves nothing",
             hint="add --public-key FILE, with the operator's output of `threefold drill public-key`; or name the "

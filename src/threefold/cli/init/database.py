@@ -30,13 +30,14 @@ from threefold.engine.check.cluster_rules import one_address
 from threefold.engine.health.applications import Application, presets
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.manager_advice import HOOK
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import together
 from threefold.postgres import hosts
 from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import checked_passphrase, refuse_unless_new, store_ports
-from threefold.setup.home import REPLICATION_USER, SUPERUSER, SUPERUSER_FILE
+from threefold.setup.home import REPLICATION_USER, SUPERUSER
 from threefold.setup.init_database.files import FileChoice, Part, name_from
 from threefold.setup.init_database.folder import Choices, creating_folder
 from threefold.setup.init_database.login import Login, login_of
@@ -79,11 +80,11 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
         dialogue.say("Testing the stores ...")
         trial = execute(run_trial(draft, login.reader, SystemClock()), given.output)
         outlook = outlook_of(draft, trial)
-    settings = load(folder / "threefold.toml")
-    tried, on_fault = tried_choices(folder / "threefold.toml", unattended, given.output)
+    settings = load(folder / local_files.SETTINGS)
+    tried, on_fault = tried_choices(folder / local_files.SETTINGS, unattended, given.output)
     server = asyncio.run(facts_of_primary(login.reader)) if login.reader else None
     if server and server.superuser != SUPERUSER:
-        store_secret(folder / "threefold.toml", SUPERUSER_FILE, server.superuser)
+        store_secret(folder / local_files.SETTINGS, local_files.SUPERUSER, server.superuser)
     sheet = write_sheet(settings, server or ServerFacts(), SystemClock().now())
 
     warnings = [*_warnings(choices), *store_warnings(settings, trial, outlook)]
@@ -174,7 +175,7 @@ def _store_lines(choices: Choices, folder: Path, trial: Trial) -> Iterator[tuple
 
 def _address(chosen: Bucket | Disk, folder: Path) -> str:
     if isinstance(chosen, Disk):
-        return str(chosen.folder or folder / "storage" / chosen.name)
+        return str(chosen.folder or folder / local_files.STORAGE / chosen.name)
     store = chosen.store
     address = " at ".join(filter(None, (store.url, store.endpoint or store.region)))
     return address if store.secret else f"{address}, with this machine's identity"
@@ -223,7 +224,7 @@ def _cluster_warnings(login: Login) -> Iterator[str]:
 def _facts(choices: Choices, applications: Sequence[Application], folder: Path) -> dict[str, Any]:
     return {
         "folder": folder,
-        "config": folder / "threefold.toml",
+        "config": folder / local_files.SETTINGS,
         "name": choices.name,
         "dsn": choices.login.dsn,
         "role": choices.login.role,

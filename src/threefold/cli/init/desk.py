@@ -25,6 +25,7 @@ from threefold.cli.init.database import check_names
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
@@ -54,7 +55,7 @@ def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattend
     passphrase = checked_passphrase(own_passphrase)
     refuse_unless_new(given.folder)
     choices = _choices(given, desk_url(url), unattended, dialogue_of_process())
-    config = given.folder.resolve() / "threefold.toml"
+    config = given.folder.resolve() / local_files.SETTINGS
     with creating_desk(config.parent, choices, passphrase) as draft:
         certificate_of(draft.desk, draft.folder)
         given.output.note("testing the stores")
@@ -62,7 +63,7 @@ def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattend
     tried, on_fault = tried_choices(config, choices.unattended, given.output)
     settings = load(config)
     sheet = write_sheet(settings, facts_of_new_database(), SystemClock().now())
-    key_file = config.parent / "secrets" / KEY_FILE
+    key_file = config.parent / local_files.SECRETS / KEY_FILE
     facts = tried | {"folder": config.parent, "config": config, "sheet": sheet, "url": choices.url}
     facts |= {"key_file": key_file, "crm_port": choices.ports.crm, "primary_port": choices.ports.primary}
     lines = [f"[bold]{escape(str(config.parent))}[/] is ready for an emergency desk.", ""]
@@ -89,10 +90,10 @@ def _choices(given: InitOptions, url: str, unattended: Unattended, dialogue: Dia
     user, password = _mail_login(given, dialogue)
     mail = {"address": answers["sender"], "name": answers["company"], "smtp_server": server}
     if user:
-        mail |= {"smtp_user": user, "smtp_password": f"file:secrets/{SMTP_PASSWORD_FILE}"}
+        mail |= {"smtp_user": user, "smtp_password": local_files.secret_reference(SMTP_PASSWORD_FILE)}
     elif is_loopback(server):  # a relay on this machine rarely has a valid certificate
         mail["smtp_tls"] = "none"
-    desk = {"here": True, "key": f"file:secrets/{KEY_FILE}", "administrator": answers["administrator"]}
+    desk = {"here": True, "key": local_files.secret_reference(KEY_FILE), "administrator": answers["administrator"]}
     desk |= {name: str(file.absolute()) for name in ("tls_certificate", "tls_key") if (file := getattr(given, name))}
     _validate(CrmMail, mail)
     _validate(Desk, desk)

@@ -26,6 +26,7 @@ from threefold.cli.shared.common import ask_opener, execute, opener_from
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import moment
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Unavailable
@@ -91,8 +92,8 @@ def init_from_stores(given: InitOptions) -> None:
             f"--{option.replace('_', '-')} is for a new system", hint="omit it: the stores have the settings"
         )
     dialogue, output = dialogue_of_process(), given.output
-    if not given.store and os.path.lexists(given.folder / "threefold.toml"):
-        _complete_folder(given.folder / "threefold.toml", dialogue, output)
+    if not given.store and os.path.lexists(given.folder / local_files.SETTINGS):
+        _complete_folder(given.folder / local_files.SETTINGS, dialogue, output)
         return
     if settings := waits_for_credentials(given.folder):
         if given.name not in {None, settings.system.name}:  # every sheet names the same folder
@@ -103,7 +104,7 @@ def init_from_stores(given: InitOptions) -> None:
         stores = given_stores(given.store or [], dialogue)
         names = execute(add_credentials(settings, stores, lambda text: output.warn(escape(text))), output)
         lines = [f"{' and '.join(names)} can now be used. If `threefold up` or its services run, restart them."]
-        settings = load(settings.folder / "threefold.toml")
+        settings = load(settings.folder / local_files.SETTINGS)
         if lone := execute(lone_store_refusal(settings, may_release=has_own_database(settings)), output):
             output.warn(escape(f"{lone.message}\nhint: {lone.hint}"))
             lines = [f"The folder now has the credentials of {' and '.join(names)}."]
@@ -256,7 +257,7 @@ def _facts(made: Made) -> dict[str, Any]:
     ]
     return {
         "folder": settings.folder,
-        "config": settings.folder / "threefold.toml",
+        "config": settings.folder / local_files.SETTINGS,
         "name": settings.system.name,
         "dsn": settings.system.dsn,
         "stored_settings": {"version": stored.number, "at": stored.at, "host": stored.host} if stored.number else None,
@@ -279,7 +280,7 @@ def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
     yield ""
     yield from (escape(wrapped(_printable(text), label)) for label, text in _summary(made))
     has_quorum = sum(each.answers for each in made.members) >= QUORUM
-    waiting = waiting_settings(settings.folder / "threefold.toml")
+    waiting = waiting_settings(settings.folder / local_files.SETTINGS)
     later = [secret.title for each in waiting for secret in each.secrets]
     later += [f"consent to {dotted(each.off[0])}" for each in waiting if not each.secrets]
     later += [f"the key of {each.name}" for each in settings.store if has_quorum and lacks_credentials(settings, each)]

@@ -13,6 +13,7 @@ from threefold.assembly.settings.sections import load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.setup.create import checked_passphrase, create_home, ports_with, refuse_unless_new
@@ -60,12 +61,12 @@ def init(given: InitOptions) -> None:
     ports = None if given.port is None else ports_with(given.port)
     unattended = completed(unattended, dialogue_of_process())
     home = create_home(given.folder, passphrase=passphrase, ports=ports, unattended=unattended)
-    tried, on_fault = tried_choices(home.folder / "threefold.toml", unattended, output)
-    sheet = write_sheet(load(home.folder / "threefold.toml"), facts_of_new_database(), SystemClock().now())
+    tried, on_fault = tried_choices(home.folder / local_files.SETTINGS, unattended, output)
+    sheet = write_sheet(load(home.folder / local_files.SETTINGS), facts_of_new_database(), SystemClock().now())
     facts = tried | {
         "sheet": sheet,
         "folder": home.folder,
-        "config": home.folder / "threefold.toml",
+        "config": home.folder / local_files.SETTINGS,
         "primary_port": home.ports.primary,
         "stores": home.ports.stores,
         "crm_port": home.ports.crm,

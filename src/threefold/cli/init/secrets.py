@@ -21,6 +21,7 @@ from threefold.assembly.settings.toml_tables import dotted, value_text
 from threefold.cli.init.alerts import try_receivers
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.words import together
 from threefold.setup.from_stores.credentials import add_credentials
@@ -65,7 +66,7 @@ class SecretQuestions:
     def for_role(self, *, asks: bool) -> None:
         """Take the old password of Threefold's own role, for a user who cannot have a new one set."""
         reference = load(self._config).system.password or ""
-        if not reference.startswith("file:secrets/"):
+        if not reference.startswith(local_files.SECRET_PREFIX):
             return
         password = os.environ.get(ROLE_PASSWORD, "")
         if asks and not password:

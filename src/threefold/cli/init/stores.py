@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from threefold.assembly.bootstrap.prices import prices_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.check.activity import DAY_S, Activity
+from threefold.kernel import local_files
 from threefold.kernel.output.words import milliseconds, plural, sentence, together
 from threefold.operations.cost.prices import OWN
 from threefold.setup.init_database.outlook import Outlook
@@ -92,7 +93,7 @@ def correction_steps(settings: Settings, trial: Trial) -> Iterator[str]:
     """Yield what to do before `threefold up`, if a store has not passed."""
     if trial.failed:
         yield f"First: correct {together(trial.failed)} in threefold.toml or secrets/. `up` tests again."
-    config = shlex.quote(str(settings.folder / "threefold.toml"))
+    config = shlex.quote(str(settings.folder / local_files.SETTINGS))
     if servers := [store.name for store in settings.store if store.is_sftp and store.name in trial.failed]:
         yield "Then:  mark each new SFTP folder, or it counts as an unmounted disk:"
         yield from (f"       threefold store repair {name} --declare-empty -c {config}" for name in servers)

@@ -24,6 +24,7 @@ from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.plan.log import only_store
+from threefold.kernel import local_files
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, size
@@ -169,7 +170,10 @@ async def files_recovery(
 def is_folder_of_up(settings: Settings) -> bool:
     """Whether `init --database` has written these settings, or `up` has protected an existing database with them."""
     home = Home(settings.folder, settings)
-    used = settings.keys.master == "file:keys/master.key" or (home.folder / "schedule.json").exists()
+    used = (
+        settings.keys.master == local_files.reference(local_files.MASTER_KEY)
+        or (home.folder / local_files.SCHEDULE).exists()
+    )
     return used and home.config.exists() and not home.owns_primary
 
 

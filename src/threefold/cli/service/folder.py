@@ -14,8 +14,9 @@ from threefold.cli.service.install import install_services
 from threefold.cli.service.options import InstallOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.existing_database import configured_primary
-from threefold.cli.shared.find_settings import NAME, system_files
+from threefold.cli.shared.find_settings import system_files
 from threefold.cli.shared.invocation import use_settings
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.service.folder_services import user_for
 from threefold.service.roles import Role
@@ -39,21 +40,22 @@ def folder_named(text: str) -> Path | str:
     if text.removesuffix(".toml") in systems:
         return text
     path = Path(text)
-    config = path if path.name == NAME else path / NAME
+    config = path if path.name == local_files.SETTINGS else path / local_files.SETTINGS
     if os.path.lexists(config):
         linked = (name for name, file in systems.items() if file.resolve() == config.resolve())
         return next(linked, config.parent.resolve())
     if "/" in text or os.path.isdir(text):  # noqa: PTH112 - `Path.is_dir` raises PermissionError
         raise BadInput(
-            f"there is no {NAME} in {text}", hint=f"name the folder that `threefold init` has created; {IF_LOST}"
+            f"there is no {local_files.SETTINGS} in {text}",
+            hint=f"name the folder that `threefold init` has created; {IF_LOST}",
         )
     installed = (unit.folder for unit in installed_units(SYSTEM_UNITS) if unit.system == text and unit.folder)
-    return next((folder for folder in installed if os.path.lexists(folder / NAME)), text)
+    return next((folder for folder in installed if os.path.lexists(folder / local_files.SETTINGS)), text)
 
 
 def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -> None:
     """Install the systemd services for a folder of `threefold init`. Raises BadInput or Refused."""
-    use_settings(folder / NAME)
+    use_settings(folder / local_files.SETTINGS)
     if not (given.dry_run or given.unit_dir or os.geteuid() == 0):
         with suppress(ThreefoldError):  # root reports it, or has the missing right
             _with_shell_variables(folder, given)  # sudo does not pass them on
@@ -107,7 +109,7 @@ def up_to_replace(
     Raises Refused if `up` runs an agent that no service would replace: commits would wait for it.
     """
     settings = system.settings
-    if roles or not isinstance(settings, Settings) or system.file.resolve().name != NAME:
+    if roles or not isinstance(settings, Settings) or system.file.resolve().name != local_files.SETTINGS:
         return None, given.agent
     if not up_runs(settings.folder) or (is_of_plain_init(settings) and not system.in_folder):
         return (
@@ -133,7 +135,7 @@ def refuse_name_of_another(system: SystemSettings, unit_dir: Path) -> None:
         if (
             other
             and other != system.file.resolve().parent
-            and os.path.lexists(other if system.in_folder else other / NAME)
+            and os.path.lexists(other if system.in_folder else other / local_files.SETTINGS)
         ):
             raise Refused(
                 f"the services of the system {system.name} already run {other}",

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 from typing import Final, NoReturn
 
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.installation import DEBIAN_HOME, package_folder
@@ -64,7 +65,7 @@ def _report_other_installations(home: Path) -> None:
         _say(f"warning: {command} hides the new command", f"hint: sudo rm {command}")
     ours = package_units(home)
     others = [unit for unit in installed_units(SYSTEM_UNITS) if unit.is_server and unit not in ours]
-    folders = {unit.folder for unit in others if unit.folder and (unit.folder / "threefold.toml").exists()}
+    folders = {unit.folder for unit in others if unit.folder and (unit.folder / local_files.SETTINGS).exists()}
     if others:
         _say("Services still run another installation of Threefold. To move them here:")
         _say(*(f"  sudo threefold service install {shlex.quote(str(folder))}" for folder in sorted(folders)))

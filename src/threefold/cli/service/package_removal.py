@@ -21,7 +21,8 @@ from typing import Final
 from threefold.assembly.settings.sections import load
 from threefold.assembly.settings.system_files import is_crm_only
 from threefold.cli.shared.existing_database import active_primary, configured_primary
-from threefold.cli.shared.find_settings import NAME, system_files
+from threefold.cli.shared.find_settings import system_files
+from threefold.kernel import local_files
 from threefold.kernel.disk.variables_file import usable_variables
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.user_shell import SYSTEM_PATH
@@ -81,7 +82,7 @@ def _wait_obstacle(config: Path, answer: str) -> Refused | None:
     """Explain the answer of these settings' primary. Returns None if its commits do not wait for Threefold."""
     if answer == Answer.FREE:
         return None
-    if config.name == NAME and config.exists():
+    if config.name == local_files.SETTINGS and config.exists():
         name = config.parent
         command = f"sudo threefold down {shlex.quote(str(name))} --release --drop-slot"
         hint = f"end the protection first; omit --drop-slot if you will reinstall:\n  {command}"
@@ -156,7 +157,7 @@ async def _ask_primary(config: Path) -> Answer:
 def _answer(config: Path) -> str:
     """Return the child's output, as one line."""
     try:
-        os.environ.update(usable_variables(config.with_suffix(".env")))
+        os.environ.update(usable_variables(config.with_suffix(local_files.VARIABLES_SUFFIX)))
         return asyncio.run(_ask_primary(config))
     except ThreefoldError as error:
         return Answer.FREE if was_released(config) else " ".join(error.message.split())

@@ -18,6 +18,7 @@ from threefold.cli.service.options import (
 )
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.user_shell import calling_shell
@@ -110,7 +111,7 @@ def uninstall(given: UninstallOptions) -> None:
         remove_units(names)
     if Role.PROTECT in removed_roles:
         output.warn("commits wait until a DRaaS server runs, or synchronous_standby_names is reset on the primary")
-        if (folder := units[0].folder) and name and (folder / "threefold.toml").exists():
+        if (folder := units[0].folder) and name and (folder / local_files.SETTINGS).exists():
             output.warn(f"to reset it: threefold down {shlex.quote(str(folder))} --release")
         output.warn("if Patroni or CloudNativePG manages it, reset it there, and remove the catch-up hook")
     if Role.GUARD in removed_roles and Role.UP not in removed_roles:

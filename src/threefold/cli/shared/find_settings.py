@@ -8,9 +8,9 @@ import shlex
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 
-NAME: Final = "threefold.toml"
 _LISTED_NAMES: Final = 8
 
 
@@ -69,7 +69,7 @@ def system_file(name: str) -> Path:
 
 def refuse_if_system_not_named(file: Path) -> None:
     """Ask for an option, by raising BadInput, if the default settings file is missing on a host with systems."""
-    if file != Path(NAME) or file.exists():
+    if file != Path(local_files.SETTINGS) or file.exists():
         return
     if served := settings_of_services():
         options = " or ".join(f"--config {shlex.quote(str(each))}" for each in served)
@@ -108,10 +108,10 @@ def find_settings(folder: Path) -> Path:
     If there is none, returns the path in ``folder``, and reading it raises an error with a hint. Raises BadInput if
     there are several.
     """
-    own = folder / NAME
+    own = folder / local_files.SETTINGS
     if os.path.lexists(own):
         return own
-    found = sorted(each for each in folder.glob(f"*/{NAME}") if not each.parent.name.startswith("."))
+    found = sorted(each for each in folder.glob(f"*/{local_files.SETTINGS}") if not each.parent.name.startswith("."))
     if len(found) > 1:
         names = ", ".join(str(each) for each in found)
         raise BadInput(

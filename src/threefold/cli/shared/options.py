@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from threefold.cli.shared.settings_options import home_folder, settings_file
+from threefold.kernel import local_files
 
 if TYPE_CHECKING:
     from threefold.assembly.bootstrap.components import Components
@@ -82,7 +83,7 @@ ShareFile = Annotated[
     ),
 ]
 
-CONFIG = Path("threefold.toml")
+CONFIG = Path(local_files.SETTINGS)
 CURRENT_FOLDER = Path()
 
 

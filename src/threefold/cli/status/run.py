@@ -19,6 +19,7 @@ from threefold.cli.status.accept_loss import accept_loss
 from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
 from threefold.cli.status.released import with_release_as_cause
+from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
@@ -102,5 +103,5 @@ def _all_systems(given: StatusOptions) -> list[ProtectionStatus]:
 
 def up_is_stopped(settings: Settings) -> bool:
     """Whether `threefold up` manages the system of these settings, but does not run now."""
-    managed_by_up = any((settings.folder / "storage" / store.name).is_dir() for store in settings.store)
+    managed_by_up = any((settings.folder / local_files.STORAGE / store.name).is_dir() for store in settings.store)
     return managed_by_up and is_free(settings.folder)

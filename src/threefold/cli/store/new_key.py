@@ -15,6 +15,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import SECRET_FILES, Store
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import owner_of
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.parsing import text_file
@@ -37,7 +38,8 @@ def complete_new_store(config: Path, settings: Settings, dialogue: Dialogue, out
         return False
     for other in (each for each in settings.store if each is not store):
         config_of(settings, other)  # a shell that lacks all variables is not asked for one key
-    dialogue.say(f"{store.name} is {store.address}. Its key will be stored in {config.resolve().parent / 'secrets'}.")
+    secrets_folder = config.resolve().parent / local_files.SECRETS
+    dialogue.say(f"{store.name} is {store.address}. Its key will be stored in {secrets_folder}.")
     entered = of_shell | {key: _entered(store, key, dialogue) for key in missing}
     execute(_try(settings, store, entered), output)
     _keep(config, settings, store, entered)
@@ -90,7 +92,8 @@ def _keep(config: Path, settings: Settings, store: Store, entered: Mapping[str, 
     for key, value in entered.items():
         reference = store.references[key]
         if reference.startswith("env:"):  # several systems can share the folder
-            table[key] = reference = f"file:secrets/{settings.system.name}.{store.name}.{SECRET_FILES[key]}"
+            reference = local_files.secret_reference(f"{settings.system.name}.{store.name}.{SECRET_FILES[key]}")
+            table[key] = reference
         store_secret(config, reference.removeprefix("file:"), value, owner)
     if (changed := tomlkit.dumps(document)) != text:
         change_settings(config, changed, {})

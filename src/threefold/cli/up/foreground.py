@@ -14,10 +14,10 @@ from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.cli.shared.output import Output
 from threefold.cli.up.log_printer import LogPrinter
 from threefold.cli.up.news import News
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.service.unit_folder import has_guard_service
-from threefold.setup.from_stores.successor import MARK
 from threefold.setup.home import Home
 from threefold.setup.home_folder import HomeFolder
 from threefold.supervisor.guard import GuardDuty, GuardKeeper
@@ -57,7 +57,10 @@ def guard_duty(home: Home) -> GuardDuty | None:
     if settings.system.max_wait is None:
         return None
     return GuardDuty(
-        guard_files(settings), home.config, settings.folder / MARK, partial(has_guard_service, home.folder)
+        guard_files(settings),
+        home.config,
+        settings.folder / local_files.FROM_STORES,
+        partial(has_guard_service, home.folder),
     )
 
 

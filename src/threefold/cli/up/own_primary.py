@@ -25,6 +25,7 @@ from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import missing_lines
 from threefold.engine.health.cause_words import plain
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.operations.status.system_status import SystemStatus
@@ -118,7 +119,7 @@ class OwnPrimary:
         status = await _status(home) if self.lists_setup else None
         setup = setup_list(home.settings, status.protection if status else None) if self.lists_setup else []
         facts = {
-            "primary": {"port": port, "user": "postgres", "password_file": home.folder / "secrets/postgres.password"},
+            "primary": {"port": port, "user": "postgres", "password_file": home.folder / local_files.POSTGRES_PASSWORD},
             "stores": {store.name: store.endpoint for store in home.settings.store},
             "processes": {name: child.pid for name, child in stack.children.items()},
             "crm": {"url": crm.public_url, **people} if crm else None,
@@ -149,7 +150,7 @@ class OwnPrimary:
 
 
 def _psql_lines(home: Home, port: int) -> list[str]:
-    password = quoted(home.folder / "secrets/postgres.password")
+    password = quoted(home.folder / local_files.POSTGRES_PASSWORD)
     return [
         f"To connect to PostgreSQL, on port {port}:",
         f"  PGPASSWORD=$(cat {password}) psql -h 127.0.0.1 -p {port} -U postgres",

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import owner_of, replace_file
 from threefold.kernel.disk.file_lock import opened
 from threefold.kernel.disk.folders import sync_folder
@@ -32,7 +33,7 @@ class SpareFiles:
     """Writes and removes files without secrets in and below one folder, whose ``.spare`` has the spare files."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder = folder / ".spare"
+        self._folder = folder / local_files.SPARE_FILES
         self._spares = [self._folder / f"{number}.spare" for number in range(_COUNT)]
 
     def replace(self, path: Path, text: str, *, durable: bool = True) -> None:

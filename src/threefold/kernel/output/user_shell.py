@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.installation import is_on_system_path, lasting_python
 from threefold.kernel.output.hints import Shell
 
@@ -44,7 +45,7 @@ def any_shell(config: Path) -> Shell:
 
 def naming_settings(shell: Shell, config: Path) -> Shell:
     """Return ``shell`` for a reader whose commands would not find the settings file ``config``."""
-    folder = shlex.quote(str(config.parent)) if config.name == "threefold.toml" else ""
+    folder = shlex.quote(str(config.parent)) if config.name == local_files.SETTINGS else ""
     return replace(shell, settings=f"--config {shlex.quote(str(config))}", folder=folder, system=folder)
 
 

@@ -7,10 +7,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.process.stop_mark import POWER_OFF, STOP_MARK
 
-HAND_OVER: Final = "run/hand-over"  # see supervisor/hand_over.py
 _STALLED_S: Final = 600.0
 _TURN_S: Final = 300.0
 
@@ -19,7 +19,7 @@ class SetUpMark:
     """A file in a system's folder whose time says when `threefold up` last made progress. Errors are ignored."""
 
     def __init__(self, folder: Path, clock: Clock) -> None:
-        self._path = folder / ".setting-up"
+        self._path = folder / local_files.SETTING_UP
         self._clock = clock
 
     def begin(self) -> None:
@@ -47,7 +47,7 @@ class SetUpMark:
 def handed_over(folder: Path) -> list[str]:
     """Return the servers of `threefold up` that the services take."""
     try:
-        return (folder / HAND_OVER).read_text().split()
+        return (folder / local_files.HAND_OVER).read_text().split()
     except OSError:
         return []
 

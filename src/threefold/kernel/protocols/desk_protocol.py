@@ -13,7 +13,6 @@ PREFIX: Final = "/feed/"
 STATE_PATH: Final = f"{PREFIX}state"
 HEARTBEAT_PATH: Final = f"{PREFIX}heartbeat"
 ROWS_PATH: Final = f"{PREFIX}rows"
-STATE_FILE: Final = "crm/desk.json"  # in the desk's folder
 MAX_ROWS: Final = 1_000_000  # of each query
 ORDER_DAYS: Final = 730  # older orders are not sent
 MAX_FEED_BYTES: Final = 64 * 2**20  # compressed

@@ -9,6 +9,7 @@ from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, lacks_cr
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.store import Store
 from threefold.assembly.settings.toml_tables import Tables, with_store
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.setup.from_stores.folder import store_table
 from threefold.setup.from_stores.given import GivenStore
@@ -22,9 +23,9 @@ from threefold.workflows.disaster.find_systems import has_system
 
 def waits_for_credentials(folder: Path) -> Settings | None:
     """The folder's settings, if `up` has not used it yet, or if it has a store without credentials. Raises BadInput."""
-    if not (folder / "threefold.toml").is_file():
+    if not (folder / local_files.SETTINGS).is_file():
         return None
-    settings = load(folder / "threefold.toml")
+    settings = load(folder / local_files.SETTINGS)
     return settings if _open_to_change(settings) else None
 
 
@@ -106,7 +107,7 @@ async def _test(given: GivenStore, system: str, *, may_be_empty: bool) -> bool:
 def _write(settings: Settings, member: Member) -> None:
     """Write the address first: until its key follows, the store gets no request."""
     files: dict[str, str] = {}
-    config, table = settings.folder / "threefold.toml", store_table(member, {}, files)
+    config, table = settings.folder / local_files.SETTINGS, store_table(member, {}, files)
     replace_settings(config, with_store(config.read_text(encoding="utf-8"), member.name, table))
     for path in sorted(files, key=lambda each: each.endswith(".secret")):
         store_secret(config, path, files[path])

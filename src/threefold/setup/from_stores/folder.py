@@ -20,6 +20,7 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.store import SECRET_FILES, Store
 from threefold.assembly.settings.toml_tables import OFF, Tables, to_text
+from threefold.kernel import local_files
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing.toml_text import parse_toml
@@ -27,11 +28,10 @@ from threefold.setup.create import BUCKET, building, store_ports, write_secret
 from threefold.setup.from_stores.members import Member
 from threefold.setup.from_stores.reading import Reading
 from threefold.setup.from_stores.review import Held, review, whole_table
-from threefold.setup.from_stores.successor import MARK, MARK_TEXT
-from threefold.setup.home import REPLICATION_USER, SUPERUSER, SUPERUSER_FILE
+from threefold.setup.from_stores.successor import MARK_TEXT
+from threefold.setup.home import REPLICATION_USER, SUPERUSER
 from threefold.workflows.serving.settings_keeper import OWN_SECRETS
 
-_PASSWORD: Final = f"secrets/{REPLICATION_USER}.password"
 # The other keywords name files of the old machine, or could make libpq read one and send it.
 _DSN_KEYWORDS: Final = ("host", "hostaddr", "port", "user", "dbname", "sslmode", "sslrootcert", "target_session_attrs")
 _KEPT_OF_STORE: Final = ("provider", "region", "replaces", "lock", "at_site")
@@ -60,10 +60,11 @@ def draft_of(
     """Decide the folder's content. ``served``: disks keep the ports at which they are served now. Raises BadInput."""
     stored = reading.settings
     own = {name: value for name, value in stored.own_secrets.items() if name in {*OWN_SECRETS, KEY_FILE, CA_FILE}}
-    files = {_PASSWORD: secrets.token_urlsafe(24)} | {f"secrets/{name}": value for name, value in own.items()}
-    files["keys/master.key"] = keyfile.encode(reading.keyring).strip()
+    files = {local_files.REPLICATION_PASSWORD: secrets.token_urlsafe(24)}
+    files |= {local_files.secret_file(name): value for name, value in own.items()}
+    files[local_files.MASTER_KEY] = keyfile.encode(reading.keyring).strip()
     if stored.superuser not in {"", SUPERUSER}:
-        files[SUPERUSER_FILE] = stored.superuser
+        files[local_files.SUPERUSER] = stored.superuser
     disks = [each for each in members if each.is_usable and each.given and each.given.store.folder]
     is_desk = stored.tables.get("desk", {}).get("here") is True
     has_only_disks = len(disks) == sum(each.is_usable for each in members) >= QUORUM
@@ -71,7 +72,7 @@ def draft_of(
     if owns_primary:  # `up --new-store` creates a lost one
         disks += [each for each in members if not each.is_usable and (not is_desk or _was_disk(each))]
     rest = copy.deepcopy({name: each for name, each in stored.tables.items() if name not in {"keys", "store"}})
-    tables = {"system": {}, "keys": {"master": "file:keys/master.key"}, "store": []} | rest
+    tables = {"system": {}, "keys": {"master": local_files.reference(local_files.MASTER_KEY)}, "store": []} | rest
     _describe_system(tables, reading, owns_primary=owns_primary)
     _refer_to_stored_files(tables.get("desk", {}), own)
     ports = iter(store_ports(port) * 2 if disks and not served else ())
@@ -87,9 +88,9 @@ def draft_of(
 def _refer_to_stored_files(desk: Tables, own: Collection[str]) -> None:
     """Let [desk] name the key and the certificates that the stores have kept."""
     if KEY_FILE in own:
-        desk["key"] = f"file:secrets/{KEY_FILE}"
+        desk["key"] = local_files.secret_reference(KEY_FILE)
     if CA_FILE in own:
-        desk["ca_file"] = f"secrets/{CA_FILE}"
+        desk["ca_file"] = local_files.secret_file(CA_FILE)
 
 
 def _was_disk(member: Member) -> bool:
@@ -109,7 +110,11 @@ def _describe_system(tables: Tables, reading: Reading, *, owns_primary: bool) ->
         system |= {"dsn": promotion.dsn} if promotion.dsn and not owns_primary else {}
         for each in tables.get("files", ()):
             each["path"] = reading.sources.get(each.get("name"), each.get("path"))
-    own = {"name": reading.settings.system, "dsn": _plain_dsn(system.get("dsn", "")), "password": f"file:{_PASSWORD}"}
+    own = {
+        "name": reading.settings.system,
+        "dsn": _plain_dsn(system.get("dsn", "")),
+        "password": local_files.reference(local_files.REPLICATION_PASSWORD),
+    }
     tables["system"] = own | system | own
 
 
@@ -127,7 +132,7 @@ def _references(name: str, files: dict[str, str], values: Mapping[str, str | Non
     references = {}
     for key, value in values.items():
         if value is not None:
-            path = f"secrets/{name}.{SECRET_FILES[key]}"
+            path = local_files.secret_file(f"{name}.{SECRET_FILES[key]}")
             files[path] = value
             references[key] = f"file:{path}"
     return references
@@ -185,7 +190,9 @@ def store_table(member: Member, certificates: Mapping[str, str], files: dict[str
     if table["url"].startswith("sftp:"):
         return table | _sftp_keys(member, files)
     if certificate:
-        files[f"secrets/{name}.pem"], table["ca_file"] = certificate, f"secrets/{name}.pem"
+        ca_file = local_files.secret_file(f"{name}.pem")
+        files[ca_file] = certificate
+        table["ca_file"] = ca_file
     keys = (given.key_id, given.secret) if given and member.is_usable else ("", "")
     return table | _key_references(name, files, *keys)
 
@@ -207,10 +214,10 @@ def write_folder(folder: Path, draft: Draft, switched_off: Collection[Held]) -> 
             write_secret(new / path, content)
         for store in draft.tables["store"]:
             if "folder" in store:
-                (new / "storage" / store["name"]).symlink_to(store["folder"])
+                (new / local_files.STORAGE / store["name"]).symlink_to(store["folder"])
         if not draft.owns_primary:
-            (new / MARK).write_text(MARK_TEXT)
+            (new / local_files.FROM_STORES).write_text(MARK_TEXT)
         text = to_text(draft.tables, {path for each in switched_off for path in each.paths})
-        (new / "threefold.toml").write_text(_HEAD + text, encoding="utf-8")
-        load(new / "threefold.toml")
-    return load(folder / "threefold.toml")
+        (new / local_files.SETTINGS).write_text(_HEAD + text, encoding="utf-8")
+        load(new / local_files.SETTINGS)
+    return load(folder / local_files.SETTINGS)

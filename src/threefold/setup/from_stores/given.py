@@ -17,6 +17,7 @@ from urllib.parse import unquote
 
 from threefold.assembly.bootstrap.no_credentials import variables_of
 from threefold.assembly.settings.store import Store
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
@@ -160,7 +161,7 @@ def _value(reference: str | None, files: Mapping[str, str]) -> str | None:
     """Read a secret. ``files``: those that are not in secrets/ yet, by their names."""
     if reference is None:
         return None
-    if (file := reference.removeprefix("file:secrets/")) in files:
+    if (file := reference.removeprefix(local_files.SECRET_PREFIX)) in files:
         return files[file]
     kind, _, rest = reference.partition(":")
     if kind == "file":

@@ -21,6 +21,7 @@ from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.toml_tables import KeyPath, dotted, off_paths, switched_on, with_keys_switched_on
 from threefold.assembly.settings.values import is_address
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
 from threefold.kernel.protocols.phone_address import phone_address
@@ -126,7 +127,7 @@ def _waiting(held: Held, tables: Any, settings: Settings) -> Waiting | None:
         values |= {path: at_server_of(values[path], settings.system.dsn) for path in OF_THE_PRIMARY if path in values}
     except psycopg.Error:
         return None
-    secrets = tuple(Secret(path, f"secrets/{_name(path)}") for path in keys if path not in values)
+    secrets = tuple(Secret(path, local_files.secret_file(_name(path))) for path in keys if path not in values)
     return Waiting(secrets, held.paths, values)
 
 

@@ -17,6 +17,7 @@ from typing import Any, Final
 from threefold.assembly.settings.storable import WITHHELD
 from threefold.assembly.settings.toml_tables import KeyPath, Tables, dotted, value_text
 from threefold.engine.health.applications import presets
+from threefold.kernel import local_files
 from threefold.kernel.network.loopback import is_loopback
 
 _RUNS: Final = "runs a program"
@@ -83,7 +84,7 @@ WHOLE_SECTIONS: Final = {
 }
 _FOLDERS: Final = {"data_dir", "guard_dir", "spool_dir", "reports", "work_dir", "audit", "folder", "erasures"}
 FILE_KEYS: Final = {"ca_file", "smtp_ca_file", "tls_certificate", "tls_key", "prices"}
-_RESERVED: Final = {"keys", "secrets", "storage", "threefold.toml", ".."}
+_RESERVED: Final = {local_files.KEYS, local_files.SECRETS, local_files.STORAGE, local_files.SETTINGS, ".."}
 _PLAIN_VALUES: Final = {"standby": ("cold",), "policy": ("confirm", "manual")}
 
 
@@ -114,7 +115,7 @@ class Held:
 
 def review(tables: Tables, folder: Path, own_secrets: Mapping[str, str]) -> list[Held]:
     """List what stays switched off. ``folder``: the new one. ``own_secrets``: the files that its secrets/ will have."""
-    return list(_Review(folder, {f"file:secrets/{name}" for name in own_secrets}).sections(tables))
+    return list(_Review(folder, {local_files.secret_reference(name) for name in own_secrets}).sections(tables))
 
 
 def whole_table(path: KeyPath, table: object, why: str) -> Held:

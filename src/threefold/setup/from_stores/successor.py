@@ -16,11 +16,11 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.toml_tables import off_paths, with_key, with_value
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput
 from threefold.postgres.server.pid_file import read_pid_file
 
-MARK: Final = "from-stores"
 ROLE_PASSWORD: Final = "THREEFOLD_ROLE_PASSWORD"  # noqa: S105 - the variable with the role's old password
 MARK_TEXT: Final = "`threefold init --from-stores` made this folder. The first `threefold up` deletes this file.\n"
 _RECOVERED: Final = "`threefold recover` has pointed [system] dsn at the recovered server.\n"
@@ -29,13 +29,13 @@ _ANY_ADDRESS: Final = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "localhost": "1
 
 def is_new(settings: Settings) -> bool:
     """Whether `init --from-stores` made the folder, and `up` has not logged in to its database yet."""
-    return (settings.folder / MARK).exists()
+    return (settings.folder / local_files.FROM_STORES).exists()
 
 
 def is_recovered(settings: Settings) -> bool:
     """Whether the dsn of such a folder names a server that was recovered with it."""
     with suppress(OSError):
-        return _RECOVERED in (settings.folder / MARK).read_text()
+        return _RECOVERED in (settings.folder / local_files.FROM_STORES).read_text()
     return False
 
 
@@ -56,7 +56,7 @@ def has_source(settings: Settings, config: Path) -> bool:
 
 def remove_mark(settings: Settings) -> None:
     with suppress(OSError):
-        (settings.folder / MARK).unlink()
+        (settings.folder / local_files.FROM_STORES).unlink()
 
 
 def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
@@ -72,7 +72,7 @@ def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
             change_dsn(config, "crm", _at(settings.crm.dsn, host, port))
         if settings.records.dsn:
             change_dsn(config, "records", _at(settings.records.dsn, host, port))
-        (settings.folder / MARK).write_text(MARK_TEXT + _RECOVERED)
+        (settings.folder / local_files.FROM_STORES).write_text(MARK_TEXT + _RECOVERED)
     except (OSError, ValueError, BadInput):
         return ""  # the recovery has succeeded all the same, and its output says to change the dsn
     return dsn

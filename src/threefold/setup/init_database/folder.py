@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.settings.sections import Settings, load
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.setup.create import BUCKET, building, create_store, write_secret
 from threefold.setup.init_database.files import Part
@@ -18,12 +19,14 @@ from threefold.setup.init_database.login import Login
 from threefold.setup.init_database.stores import Bucket, Disk
 from threefold.setup.unattended import Unattended
 
-_PASSWORD: Final = "secrets/threefold.password"  # noqa: S105 - a file's name
 HEAD: Final = """\
 # Threefold: what is protected, in which stores, and with which key.
 # Every key is described in docs/reference/configuration.md.
 """
-KEYS: Final = {"master": "file:keys/master.key", "wrapped": "file:keys/master.wrapped"}
+KEYS: Final = {
+    "master": local_files.reference(local_files.MASTER_KEY),
+    "wrapped": local_files.reference(local_files.WRAPPED_KEY),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,12 +49,12 @@ def creating_folder(folder: Path, choices: Choices, passphrase: str) -> Iterator
     """
     with ExitStack() as disks, building(folder, passphrase) as draft:
         if choices.login.password is not None:
-            write_secret(draft / _PASSWORD, choices.login.password)
+            write_secret(draft / local_files.REPLICATION_PASSWORD, choices.login.password)
         for name, secret in choices.unattended.secrets().items():
-            write_secret(draft / "secrets" / name, secret)
+            write_secret(draft / local_files.SECRETS / name, secret)
         create_stores(draft, choices.stores, disks, folder)
-        (draft / "threefold.toml").write_text(_settings(choices), encoding="utf-8")
-        yield load(draft / "threefold.toml")
+        (draft / local_files.SETTINGS).write_text(_settings(choices), encoding="utf-8")
+        yield load(draft / local_files.SETTINGS)
 
 
 def create_stores(draft: Path, stores: Sequence[Bucket | Disk], disks: ExitStack, folder: Path) -> None:
@@ -59,11 +62,11 @@ def create_stores(draft: Path, stores: Sequence[Bucket | Disk], disks: ExitStack
     for each in stores:
         if isinstance(each, Bucket):
             for name, secret in each.secrets.items():
-                write_secret(draft / "secrets" / name, secret)
+                write_secret(draft / local_files.SECRETS / name, secret)
             continue
         if each.folder is not None:
             disks.enter_context(_store_folder(each.folder))
-            (draft / "storage" / each.name).symlink_to(each.folder)
+            (draft / local_files.STORAGE / each.name).symlink_to(each.folder)
         try:
             create_store(draft, each.name)
         except OSError as error:
@@ -101,7 +104,7 @@ def _unwritable(folder: Path, error: OSError) -> BadInput:
 
 def _settings(choices: Choices) -> str:
     login = choices.login
-    password = {} if login.password is None else {"password": f"file:{_PASSWORD}"}
+    password = {} if login.password is None else {"password": local_files.reference(local_files.REPLICATION_PASSWORD)}
     system = _table("[system]", {"name": choices.name, "dsn": login.dsn, **password}) + choices.unattended.system_line()
     system += "log_between_copies = false  # keep a week of log, and older copies as single moments\n"
     tables = [HEAD, system, _table("[keys]", KEYS) + choices.unattended.alerts_table()]
@@ -124,8 +127,8 @@ def _own(disk: Disk, port: int) -> dict[str, object]:
         "name": name,
         "url": f"s3://{BUCKET}",
         "endpoint": f"http://127.0.0.1:{port}",
-        "access_key_id": f"file:secrets/{name}.key",
-        "secret_access_key": f"file:secrets/{name}.secret",
+        "access_key_id": local_files.secret_reference(f"{name}.key"),
+        "secret_access_key": local_files.secret_reference(f"{name}.secret"),
         "provider": f"own-{name}",
         "region": "this-machine",
         **({"folder": disk.folder} if disk.folder else {}),

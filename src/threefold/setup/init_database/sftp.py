@@ -19,6 +19,7 @@ from pydantic import ValidationError
 
 from threefold.assembly.bootstrap.no_credentials import variables_of
 from threefold.assembly.settings.store import SECRET_FILES, SHOW_HOST_KEYS, Store, problem_in
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.parsing import text_file
 from threefold.setup.init_database.dialogue import Dialogue
@@ -56,7 +57,7 @@ def sftp_store(name: str, text: str, dialogue: Dialogue, *, needs_login: bool = 
     for key, secret in secrets.items():
         file = f"{name}.{SECRET_FILES[key]}"
         files[file] = secret
-        references[key] = f"file:secrets/{file}"
+        references[key] = local_files.secret_reference(file)
     return _validated(name, values | references), files
 
 

@@ -16,6 +16,7 @@ from pydantic import ValidationError
 
 from threefold.assembly.settings.places import has_private_address
 from threefold.assembly.settings.store import Store, problem_in
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
 from threefold.setup.create import STORES
@@ -87,7 +88,8 @@ def _asked(name: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Di
     """Asks until the answer is usable. The default always is."""
     while True:
         try:
-            return _store(name, dialogue.ask(f"Store {name} [{home / 'storage' / name}]"), earlier, home, dialogue)
+            answer = dialogue.ask(f"Store {name} [{home / local_files.STORAGE / name}]")
+            return _store(name, answer, earlier, home, dialogue)
         except BadInput as error:
             dialogue.say("; ".join(filter(None, (error.message, error.hint))))
 
@@ -181,7 +183,7 @@ def _credentials(name: str, scheme: str, values: dict[str, str], dialogue: Dialo
         elif not value and (scheme == "gs" or values.get("access_key_id")):
             value = _asked_secret(name, scheme, dialogue)
         if value:
-            secrets[f"{name}.{ending}"], values[key] = value.strip(), f"file:secrets/{name}.{ending}"
+            secrets[f"{name}.{ending}"], values[key] = value.strip(), local_files.secret_reference(f"{name}.{ending}")
     return secrets
 
 

@@ -18,6 +18,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.engine.check.activity import ASSUMED, Activity, Counters, activity_between, database_bytes, read_counters
 from threefold.engine.protect.log_init import require_separate
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.setup.create import BUCKET
@@ -131,7 +132,7 @@ def _representatives(settings: Settings) -> dict[str, str]:
     first_on_disk: dict[int, str] = {}
     names = {store.name: store.name for store in settings.store}
     for store in (each for each in settings.store if each.is_served_here):
-        disk = (settings.folder / "storage" / store.name).stat().st_dev
+        disk = (settings.folder / local_files.STORAGE / store.name).stat().st_dev
         names[store.name] = first_on_disk.setdefault(disk, store.name)
     return names
 
@@ -139,7 +140,9 @@ def _representatives(settings: Settings) -> dict[str, str]:
 async def _open(settings: Settings, store: Store, stack: AsyncExitStack, clock: Clock) -> ObjectStore:
     """Open a store until ``stack`` closes. Raises ThreefoldError, OSError."""
     if store.is_served_here:
-        config = await stack.enter_async_context(_scratch_server(settings.folder / "storage" / store.name, clock))
+        config = await stack.enter_async_context(
+            _scratch_server(settings.folder / local_files.STORAGE / store.name, clock)
+        )
     elif store.endpoint and _has_no_key(store):  # a server of another vendor does not know this machine's identity
         raise BadInput("it has no access key, and was not contacted", hint=_key_hint(store))
     else:

@@ -10,10 +10,11 @@ from typing import Final
 
 from threefold.assembly.bootstrap.desk import connected_desk, notice_test
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import moment
-from threefold.kernel.protocols.desk_protocol import STATE_FILE, DeskState, from_record
+from threefold.kernel.protocols.desk_protocol import DeskState, from_record
 from threefold.workflows.checks.context import Context
 from threefold.workflows.checks.receivers import lasting_failure
 
@@ -101,7 +102,7 @@ def _away(cause: str, remedy: str) -> Finding:
 
 def _own_state(settings: Settings) -> DeskState:
     """Read the file in which the desk's web server keeps its state. Raises Unavailable."""
-    file = settings.path(Path(STATE_FILE))
+    file = settings.path(Path(local_files.DESK_STATE))
     try:
         return from_record(DeskState, json.loads(file.read_bytes()))
     except FileNotFoundError:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.health.causes import ON_OWN_DISK
+from threefold.kernel import local_files
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import size
 from threefold.kernel.process.threads import in_own_thread
@@ -57,7 +58,7 @@ async def check_store_room(context: Context) -> list[Finding]:
     own = context.settings.folder
     findings = []
     for each in await check_stores(context.parts.stores, may_ask=not context.in_leader):
-        is_here = each.is_fault and await _is_same_disk(own / "storage" / each.id.partition("/")[2], own)
+        is_here = each.is_fault and await _is_same_disk(own / local_files.STORAGE / each.id.partition("/")[2], own)
         findings.append(replace(each, cause=each.cause + ON_OWN_DISK) if is_here else each)
     return findings
 

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from threefold.assembly.settings.places import places_of
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
+from threefold.kernel import local_files
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.finding import Finding, Severity
@@ -53,7 +54,7 @@ def site_finding(settings: Settings) -> Finding | None:
 
 
 def _share_a_disk(settings: Settings, stores: Sequence[Store]) -> bool:
-    folders = [settings.folder / "storage" / store.name for store in stores if store.is_served_here]
+    folders = [settings.folder / local_files.STORAGE / store.name for store in stores if store.is_served_here]
     try:
         return len({folder.stat().st_dev for folder in folders}) < len(folders)
     except OSError:

@@ -15,6 +15,7 @@ from typing import Final
 
 from threefold.assembly.bootstrap.components import Components, primary_of
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.binaries import find_binaries
@@ -35,7 +36,7 @@ from threefold.workflows.sheet.stores import (
     stores_on_sheet,
 )
 
-SHEET: Final = Path("recovery-sheet.html")
+SHEET: Final = Path(local_files.RECOVERY_SHEET)
 IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _COMPOSE_RUN: Final = "docker compose run --rm --no-deps"
 _CONTINUED: Final = " \\\n  "
@@ -131,7 +132,7 @@ def later_commands(settings: Settings, folder: str, facts: ServerFacts, *options
     port = port_of(settings)
     if facts.listens_everywhere:  # otherwise an application on another host stays locked out
         options = ("--set", "listen_addresses=*", *options)
-    place = ["--config", f"{folder}/threefold.toml", "--into", f"/var/lib/postgresql/{settings.system.name}"]
+    place = ["--config", f"{folder}/{local_files.SETTINGS}", "--into", f"/var/lib/postgresql/{settings.system.name}"]
     return [
         shlex.join(["threefold", "recover", *place, "--start", "--port", port, "--production", *options]),
         shlex.join(["threefold", "up", folder, "--admin", facts.superuser, "--service"]),

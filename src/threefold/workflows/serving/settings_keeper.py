@@ -19,6 +19,7 @@ from threefold.assembly.settings.desk import CA_FILE, KEY_FILE
 from threefold.assembly.settings.sections import Settings, load_tables
 from threefold.assembly.settings.storable import secrets_of, storable_tables
 from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing import text_file
@@ -147,9 +148,9 @@ def _own_secrets(settings: Settings, access_keys: set[str]) -> dict[str, str]:
     recovered site reports to the desk from its first moment.
     """
     found = {}
-    for name in OWN_SECRETS if settings.system.data_dir == Path("primary") else ():
+    for name in OWN_SECRETS if settings.system.data_dir == Path(local_files.PRIMARY) else ():
         with suppress(ThreefoldError):
-            found[name] = settings.secret(f"file:secrets/{name}")
+            found[name] = settings.secret(local_files.secret_reference(name))
     if OWN_SECRETS[0] not in found:
         found = {}
     if settings.desk.key:

@@ -17,6 +17,7 @@ from typing import Final
 from threefold.assembly.bootstrap.no_credentials import lacks_credentials
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
+from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import ThreefoldError
 from threefold.workflows.sheet.machine import database_service, has_database_service, port_of
@@ -99,4 +100,4 @@ def record_printed(settings: Settings, facts: ServerFacts) -> None:
 
 
 def _record_file(settings: Settings) -> Path:
-    return settings.folder / f".recovery-sheet-{settings.system.name}.json"
+    return settings.folder / local_files.sheet_record(settings.system.name)

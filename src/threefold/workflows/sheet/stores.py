@@ -14,6 +14,7 @@ from threefold.assembly.settings.places import has_private_address
 from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.engine.recover.machine.needs import Need
+from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import together
 from threefold.workflows.sheet.authorities import BEGIN, MAX_PRINTED, own_authorities, read_certificates
@@ -36,7 +37,7 @@ def disk_of(settings: Settings, store: Store) -> Path | None:
     if store.folder is not None:
         return settings.path(store.folder)
     is_own = store.provider == f"own-{store.name}" and (store.endpoint or "").startswith("http://127.0.0.1:")
-    return settings.folder / "storage" / store.name if is_own else None
+    return settings.folder / local_files.STORAGE / store.name if is_own else None
 
 
 def certificate_file(store: Store) -> str:

@@ -7,6 +7,7 @@ from shlex import quote
 
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.judgement import Setup
+from threefold.kernel import local_files
 from threefold.workflows.boot_units import enabled_units
 
 
@@ -15,8 +16,8 @@ def setup_of(settings: Settings) -> Setup:
     folder, limit = settings.folder, settings.system.max_wait
     file = settings_file(settings)
     config = f" --config {quote(str(file))}" if file else ""
-    has_home = file is not None and file.name == "threefold.toml"
-    up = f"threefold up {quote(str(folder))}" if has_home and _exists(folder / "up.lock") else ""
+    has_home = file is not None and file.name == local_files.SETTINGS
+    up = f"threefold up {quote(str(folder))}" if has_home and _exists(folder / local_files.UP_LOCK) else ""
     services = {role: f"sudo systemctl restart {unit}" for role, unit in enabled_units(settings).items()}
     start = services.get("up", up)
     return Setup(
@@ -34,7 +35,7 @@ def setup_of(settings: Settings) -> Setup:
 
 def settings_file(settings: Settings) -> Path | None:
     """Find the file of these settings, if it has one of the usual names."""
-    paths = (settings.folder / f"{name}.toml" for name in (settings.system.name, "threefold"))
+    paths = (settings.folder / f"{settings.system.name}.toml", settings.folder / local_files.SETTINGS)
     return next(filter(_exists, paths), None)
 
 

@@ -18,9 +18,9 @@ import psutil
 from threefold.assembly.bootstrap.alerts import heartbeat_url, receivers_of
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.threads import in_own_thread
-from threefold.kernel.protocols.desk_protocol import STATE_FILE
 from threefold.operations.upgrade import registration
 from threefold.storage.stores.beacons import decode_copies, list_beacons
 from threefold.storage.stores.fan_out import answers_before_deadline
@@ -47,7 +47,7 @@ def has_outside_desk(settings: Settings) -> bool:
 
 def has_connected_site(settings: Settings) -> bool:
     """Decide whether this is an emergency desk to which a site has connected."""
-    return settings.desk.here and os.path.lexists(settings.folder / STATE_FILE)
+    return settings.desk.here and os.path.lexists(settings.folder / local_files.DESK_STATE)
 
 
 def _is_this_machine(host: str) -> bool:

@@ -18,6 +18,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.assembly.settings.store import Store
 from threefold.engine.failover.agent_beacon import SILENCE_S
 from threefold.engine.health.checks import reported
+from threefold.kernel import local_files
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.words import sentence, together
@@ -86,7 +87,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     )
     drills = status.drills.history if status and status.drills else None
     silent = [store.name for store in status.stores if not store.answers] if status else []
-    config = config or settings.folder / "threefold.toml"
+    config = config or settings.folder / local_files.SETTINGS
     items = decide(settings, config, host, receivers_of(settings), drills, silent=silent)
     return [as_running(each, faults, host, config) for each in items]
 
@@ -135,7 +136,7 @@ def decide(
 
 
 def _reboot(settings: Settings, config: Path, host: Host) -> SetupItem:
-    target = str(config.parent) if config.name == "threefold.toml" else settings.system.name
+    target = str(config.parent) if config.name == local_files.SETTINGS else settings.system.name
     command = f"threefold service install {shlex.quote(target)}"
     done: bool | None = False
     if host.enabled & {"protect", "up"}:
