@@ -217,18 +217,23 @@ class Codec:
 
         Raises Damaged unless they were encoded for this log, with a master key of the keyring.
         """
+        header, payload = self.open_payload(body)
+        return LogObject(header, payload, body, sha256(body).digest())
+
+    def open_payload(self, body: bytes) -> tuple[Header, bytes]:
+        """Open an object as `open` does, but without computing its digest, which only the next entry's link needs."""
         header = self.open_header(body)
         if header.kind is ObjectKind.SEAL:
             if len(body) != SEAL_BYTES:
                 raise Damaged("a seal has bytes after its header")
-            return LogObject(header, b"", body, sha256(body).digest())
+            return header, b""
         head = body[: _HEADER.size]
         compressed = self._sealer(head).open(memoryview(body)[HEADER_BYTES:], nonce=_NONCE, header=head)
         try:
             payload = self._unpack(header, head[_VERSION_OFFSET], compressed)
         except zstandard.ZstdError as error:
             raise Damaged("cannot decompress an object of the log") from error
-        return LogObject(header, payload, body, sha256(body).digest())
+        return header, payload
 
     def _unpack(self, header: Header, version: int, compressed: bytes) -> bytes:
         """Decompress an object's decrypted payload: one zstd frame, or in version 2 several. Raises Damaged."""

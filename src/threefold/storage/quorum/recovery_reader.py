@@ -421,13 +421,12 @@ class _LogBytes:
 
         async def accept(body: bytes) -> bytes:
             """Verify one store's copy of the segment, and return the wanted WAL from it. Raises Damaged."""
-            found = await asyncio.to_thread(self._codec.fork().open, body)
-            header = found.header
+            header, payload = await asyncio.to_thread(self._codec.fork().open_payload, body)
             if header.kind is not ObjectKind.SEGMENT or header.timeline != timeline:
                 raise Damaged("the object is not the segment of its key")
             if not header.start <= part.start <= part.end <= header.end:
                 raise Damaged(f"the segment contains only {header.start} to {header.end}")
-            return found.payload[part.start - header.start : part.end - header.start]
+            return payload[part.start - header.start : part.end - header.start]
 
         return await self._reader.read(
             object_keys.segment_key(timeline, number), accept, expected_bytes=self._extent.format.segment_bytes

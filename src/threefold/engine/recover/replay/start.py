@@ -7,27 +7,22 @@ settings. Error messages quote the end of the log.
 
 from __future__ import annotations
 
-import re
 import shutil
 from dataclasses import dataclass
 from typing import Final
 
-import psutil
-
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS
 from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.replay.meter import ReplayMeter
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
-from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history
 
 _POLL_S: Final = 0.02
-_PROGRESS_INTERVAL: Final = 10  # the number of polls between two reports, because listing the processes is slow
 _DISK_FULL_BYTES: Final = 16 * 1024 * 1024  # with less free space, the next WAL segment does not fit
-_SEGMENT: Final = re.compile(r"\b[0-9A-F]{24}\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,20 +49,16 @@ async def start_and_promote(
     machine. The server is stopped in these cases.
     """
     progress.step("replay", "replaying the log", total=total, unit="bytes")
-    first, replayed, polls = None, 0, 0
+    meter = ReplayMeter(server, segment_size)
     await server.start(wait=False)
     try:
         # `ready` is asked first: until the replay begins, the control file still says "in production", which is the
         # state of the snapshot's running primary.
         while not (server.ready() and server.in_production()):
-            polls += 1
             if server.pid is None:
                 raise recovery_error(server)
-            at = _replaying(server, segment_size) if polls % _PROGRESS_INTERVAL == 0 else None
-            if at is not None:
-                first = at if first is None else first
-                progress.advance(max(at - first - replayed, 0))
-                replayed = max(at - first, replayed)
+            if replayed := meter.newly_replayed():
+                progress.advance(replayed)
             await clock.sleep(_POLL_S)
     except BaseException:
         server.kill()
@@ -129,19 +120,6 @@ def recovery_error(server: Server) -> ThreefoldError:
         f"PostgreSQL on this machine does not start on {server.data_dir}: {log_tail}",
         hint="install what is missing, or change a setting with --set NAME=VALUE, and run the same command again",
     )
-
-
-def _replaying(server: Server, segment_size: int) -> Lsn | None:
-    """Return the start of the segment that PostgreSQL is replaying, or None if that is unknown.
-
-    The segment's name is read from the process title of the startup process.
-    """
-    try:
-        titles = [" ".join(each.cmdline()) for each in psutil.Process(server.pid).children()] if server.pid else []
-    except psutil.Error:
-        return None
-    found = next((match for title in titles if (match := _SEGMENT.search(title))), None)
-    return Lsn(parse_segment_name(found[0], segment_size)[1] * segment_size) if found else None
 
 
 def _newest_history(server: Server) -> History:

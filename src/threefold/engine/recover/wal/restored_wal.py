@@ -25,6 +25,7 @@ from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, may_hav
 
 _TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT, TimedKind.PREPARE)
 _WINDOW_BYTES: Final = 64 * 1024
+_STRETCH_BYTES: Final = 32 * _WINDOW_BYTES
 _TAIL_BYTES: Final = 1024 * 1024  # read after a window, for records that begin in it and end later
 _ORDERED_WINDOWS: Final = 16
 ORDERED_BYTES: Final = _ORDERED_WINDOWS * _WINDOW_BYTES  # commits that are further apart have ascending times
@@ -179,11 +180,21 @@ class RestoredWal:
     def _beginning_before(self, end: int, start: int) -> Iterator[TimedRecord]:
         """Yield the replayed records with a timestamp that begin in [start, end), the last one first."""
         start = max(start, self._start)
-        for window in range(-(-end // _WINDOW_BYTES) - 1, start // _WINDOW_BYTES - 1, -1):
-            begin = Lsn(window * _WINDOW_BYTES)
+        for begin in self._windows_backwards(start, end):
             until = min(end, begin + _WINDOW_BYTES)
             found = timed_backwards(self._window(begin), start=begin, segment_size=self._size, until=until)
             yield from (each for each in found if each.start >= start)
+
+    def _windows_backwards(self, start: int, end: int) -> Iterator[Lsn]:
+        """Yield the start of each window in [start, end) that may have a record with a timestamp, the last one first.
+
+        A bulk change writes hundreds of windows without one, so a whole stretch of them is tested with one read.
+        """
+        first = start - start % _WINDOW_BYTES
+        for stretch in reversed(range(first, end, _STRETCH_BYTES)):
+            until = min(stretch + _STRETCH_BYTES, end)
+            if self._may_have_timed(Lsn(stretch), until):
+                yield from map(Lsn, reversed(range(stretch, until, _WINDOW_BYTES)))
 
     def _timed(self, first: int, behind: int) -> Iterator[TimedRecord]:
         """Yield the replayed records with a timestamp that begin in a range of windows, in WAL order.
@@ -202,9 +213,14 @@ class RestoredWal:
         Returns no bytes if a quick test shows that none of these records has a timestamp.
         """
         until = begin + _WINDOW_BYTES
-        if may_have_timed(self._read(begin, until + PAGE_BYTES), start=begin, segment_size=self._size):
+        if self._may_have_timed(begin, until):
             return self._read(begin, until + _TAIL_BYTES)
         return b""
+
+    def _may_have_timed(self, begin: Lsn, until: int) -> bool:
+        """Test quickly whether a record with a timestamp may begin between the page at ``begin`` and ``until``."""
+        wal = self._read(begin, until + PAGE_BYTES)  # a record's header can continue on the next page
+        return may_have_timed(wal, start=begin, segment_size=self._size)
 
     def _read(self, begin: int, until: int) -> bytes:
         """Read the WAL from ``begin`` to ``until`` from the files, but not past its end or a missing segment."""
