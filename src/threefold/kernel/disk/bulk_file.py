@@ -37,6 +37,8 @@ _NOT_SUPPORTED: Final = {errno.EINVAL, errno.EOPNOTSUPP}
 _NOT_ALLOCATED: Final = _NOT_SUPPORTED | {errno.EBADF}
 _O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)  # Linux
 _HUGE_PAGE_BYTES: Final = 2 << 20
+_SYNC_FILE_RANGE: Final = getattr(ctypes.CDLL(None), "sync_file_range", None)  # Linux
+_SYNC_FILE_RANGE_WRITE: Final = 2
 _free_buffers: list[memoryview] = []  # grows to the most buffers that were in use at the same time
 
 
@@ -130,6 +132,19 @@ def allocate(fd: int, size: int) -> None:
     except OSError as error:
         if error.errno not in _NOT_ALLOCATED:
             raise
+
+
+def start_write_back(path: Path) -> None:
+    """Let Linux begin to write a file's changed pages to the disk, so that a later fsync has less to wait for.
+
+    This makes nothing durable, and ignores all errors. It does not wait, so a failed write remains for that fsync to
+    report (sync_file_range(2)).
+    """
+    if _SYNC_FILE_RANGE is None:
+        return
+    with suppress(OSError), path.open("rb") as file:
+        whole_file = ctypes.c_int64(0), ctypes.c_int64(0)
+        _SYNC_FILE_RANGE(file.fileno(), *whole_file, _SYNC_FILE_RANGE_WRITE)
 
 
 @contextmanager

@@ -9,18 +9,26 @@ Settings that change what PostgreSQL writes at the promotion, such as wal_level,
 
 from __future__ import annotations
 
+import asyncio
 import os
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.snapshot.file_writer import sync_paths
+from threefold.kernel.clock import Clock
+from threefold.kernel.disk.bulk_file import start_write_back
 from threefold.kernel.machine.memory import free_memory_bytes
+from threefold.kernel.process.tasks import cancel_and_wait
 
 LONG_LOG_BYTES: Final = 64 * 2**20  # for a shorter log, the restart would cost more than the settings save
 _MB: Final = 2**20
 _MIN_BUFFERS_BYTES: Final = 16 * _MB
 _MEMORY_SHARE: Final = 4  # a quarter of the free memory
+_LARGE_FILE_BYTES: Final = 4 * _MB
+_WRITE_BACK_INTERVAL_S: Final = 0.05
 _REQUIRED: Final = {
     "hot_standby": "off",  # no client reads, so the replay need not track transactions and locks
     "restart_after_crash": "off",  # a second attempt would need the deleted segments
@@ -48,6 +56,41 @@ def replay_settings(data_bytes: int | None, chosen: Mapping[str, str], *, restar
         settings["shared_buffers"] = f"{max(min(data_bytes, free // _MEMORY_SHARE), _MIN_BUFFERS_BYTES) // _MB}MB"
     kept = {name.lower() for name in chosen}
     return {name: value for name, value in settings.items() if name not in kept} | _REQUIRED
+
+
+@asynccontextmanager
+async def early_write_back(data_dir: Path, clock: Clock) -> AsyncIterator[None]:
+    """Keep the disk busy while a server in the block writes its last checkpoint, and stops.
+
+    Without fsync, PostgreSQL leaves all these pages to the page cache. `sync_data_folder` still has to follow.
+    """
+    task = asyncio.create_task(_write_back_after_replay(data_dir, clock))
+    try:
+        yield
+    finally:
+        await cancel_and_wait(task)
+
+
+async def _write_back_after_replay(data_dir: Path, clock: Clock) -> None:
+    """Wait for the end of the replay, and then start to write the relations' changed pages, again and again."""
+    # PostgreSQL removes this file before its checkpoint. Pages that it has written earlier may change again.
+    while (data_dir / "recovery.signal").exists():
+        await clock.sleep(_WRITE_BACK_INTERVAL_S)
+    files = await asyncio.to_thread(_large_relation_files, data_dir)
+    while True:
+        for path in files:
+            await asyncio.to_thread(start_write_back, path)
+        await clock.sleep(_WRITE_BACK_INTERVAL_S)
+
+
+def _large_relation_files(data_dir: Path) -> list[Path]:
+    """List the files of large tables and indexes. The list is incomplete if the server deletes a file meanwhile."""
+    large = []
+    with suppress(OSError):
+        for path in chain(data_dir.glob("base/*/*"), data_dir.glob("pg_tblspc/*/PG_*/*/*")):
+            if path.stat().st_size >= _LARGE_FILE_BYTES:
+                large.append(path)  # noqa: PERF401 - an error keeps what was found before it
+    return large
 
 
 def sync_data_folder(data_dir: Path) -> None:

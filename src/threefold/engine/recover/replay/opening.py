@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import AsyncExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -22,7 +22,12 @@ from threefold.engine.recover.folder.reservation import end_reservation, reserve
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Time
 from threefold.engine.recover.replay.completion import Replay, unlock
-from threefold.engine.recover.replay.fast_replay import LONG_LOG_BYTES, replay_settings, sync_data_folder
+from threefold.engine.recover.replay.fast_replay import (
+    LONG_LOG_BYTES,
+    early_write_back,
+    replay_settings,
+    sync_data_folder,
+)
 from threefold.engine.recover.replay.indexes import IndexRebuild
 from threefold.engine.recover.replay.overlap import ASK, StartOver, replay_while_fetching
 from threefold.engine.recover.replay.private_replay import check_while_stopped, privately
@@ -96,13 +101,17 @@ class Opening:
         That work is the rebuild of indexes, the repair of sequences and the caller's last check. The folder stays
         reserved for as long as a client could get a wrong or incomplete database from it.
         """
-        server, destination, last_check = self.server, self.replay.destination, self.connections.last_check
-        is_long = self.rest is not None or self.replay.stop.end - self.plan.snapshot.start >= LONG_LOG_BYTES
-        reserves = bool(self.selected or self.indexes or is_long) or await asyncio.to_thread(self._may_copy_sequences)
+        server = self.server
+        destination = self.replay.destination
+        last_check = self.connections.last_check
+        is_long = self._is_long()
+        reserves = await self._needs_reservation(is_long=is_long)
+        is_private = reserves or last_check is not None
+
         await asyncio.to_thread(destination.hand_over, server.account)
         await self.files.write_for(server, record)
         with reserved(server) if reserves else nullcontext():
-            promoted = await self._replay(private=reserves or last_check is not None, is_long=is_long)
+            promoted = await self._replay(private=is_private, is_long=is_long)
             if self.indexes:
                 await self.indexes.run(server)
             if reserves:
@@ -112,10 +121,24 @@ class Opening:
             if reserves:  # the recovery's own commits must not count as a use of the folder (machine/first_checks.py)
                 control = await read_control(server.binaries, server.data_dir)
                 destination.amend_marker(replay_end=str(control.checkpoint))
-        if (reserves or last_check) and not self.connections.isolated:
+
+        # A private replay ends with a stopped server.
+        if is_private and not self.connections.isolated:
             await server.start()
         await self.connections.separate(server)  # an isolated copy is started there
         return promoted
+
+    def _is_long(self) -> bool:
+        """Decide whether the log is long enough for the settings of fast_replay.py."""
+        if self.rest is not None:
+            return True
+        return self.replay.stop.end - self.plan.snapshot.start >= LONG_LOG_BYTES
+
+    async def _needs_reservation(self, *, is_long: bool) -> bool:
+        """Decide whether the database may be wrong or incomplete at the end of its replay, until more work is done."""
+        if self.selected or self.indexes or is_long:
+            return True
+        return await asyncio.to_thread(self._may_copy_sequences)
 
     def _may_copy_sequences(self) -> bool:
         """Decide before the replay of a short log whether it may leave a sequence behind its rows."""
@@ -144,17 +167,15 @@ class Opening:
         if self.selected:
             self.selected.prepare(server)
         await asyncio.to_thread(unlock, self.replay.destination)
-        async with privately(server) if private else nullcontext():
+        async with AsyncExitStack() as running:
+            if is_long:
+                await running.enter_async_context(early_write_back(server.data_dir, self.clock))
+            if private:
+                await running.enter_async_context(privately(server))
             promoted = await (self._promote_fast() if is_long else self._promote())
-            if promoted.at < self.replay.stop.quiet_from:
-                error = ended_early(server, promoted)
-                self.replay.destination.withhold()
-                raise error
-            mark_history(server, promoted)
-            with disk_errors(server.data_dir):  # in case PostgreSQL could not run its recovery_end_command
-                await asyncio.to_thread(unlogged_sequences.repair, server.data_dir)
-            self.files.put_final_files()
-            if not is_long:
+            self._check_reached_target(promoted)
+            await self._finish_promotion(promoted)
+            if not is_long:  # after a long replay, the next start reads the final settings
                 await self.files.put_in_force(server)
         if is_long:
             await self._make_durable()
@@ -162,11 +183,26 @@ class Opening:
             await self.selected.finish(server, self.clock, self.progress)
         return replace(promoted, last_commit=shown(self.replay.stop.last_commit))
 
+    def _check_reached_target(self, promoted: Promoted) -> None:
+        """Raise Damaged, and keep the folder closed, if the replay has ended before the target's last transaction."""
+        if promoted.at < self.replay.stop.quiet_from:
+            error = ended_early(self.server, promoted)
+            self.replay.destination.withhold()
+            raise error
+
+    async def _finish_promotion(self, promoted: Promoted) -> None:
+        """Do the work of PostgreSQL's recovery_end_command, in case PostgreSQL could not run it."""
+        mark_history(self.server, promoted)
+        with disk_errors(self.server.data_dir):
+            await asyncio.to_thread(unlogged_sequences.repair, self.server.data_dir)
+        self.files.put_final_files()
+
     async def _promote(self) -> Promoted:
         """Start PostgreSQL, show the progress of its replay, and wait for its promotion."""
         snapshot = self.plan.snapshot
-        unknown = self.rest is not None and isinstance(self.plan.target, Time)
-        total = None if unknown else self.replay.stop.end - snapshot.start
+        # The position of a target time is known only when the fetch has reached it.
+        is_end_unknown = self.rest is not None and isinstance(self.plan.target, Time)
+        total = None if is_end_unknown else self.replay.stop.end - snapshot.start
         return await start_and_promote(
             self.server, self.clock, self.progress, segment_size=snapshot.segment_size, total=total
         )
@@ -176,7 +212,9 @@ class Opening:
 
         The caller's `privately` block takes these settings away again.
         """
-        server, rest, snapshot = self.server, self.rest, self.plan.snapshot
+        server = self.server
+        rest = self.rest
+        snapshot = self.plan.snapshot
         running = effective(server.data_dir)
         # PostgreSQL reads a prepared transaction from its segment until a restartpoint, which then deletes the segment.
         prepares = running.get(MAX_PREPARED, "0") != "0"
@@ -200,7 +238,8 @@ class Opening:
         self.replay, self.indexes = await rest.fetch()
         needed = self.replay.highest_limits
         # Without hot_standby, the limits matter only for prepared transactions and their locks.
-        if needed[MAX_PREPARED] != "0" and (too_low := local_settings.limits(running, needed)):
+        too_low = local_settings.limits(running, needed)
+        if needed[MAX_PREPARED] != "0" and too_low:
             raise StartOver(f"the log raises {', '.join(too_low)}")
         self.replay.destination.hand_over(self.server.account, done=known)
 
