@@ -123,14 +123,16 @@ class MachineCheck:
 
         The first call takes about a second, because it measures the collations in an empty cluster.
         """
-        if new := {each.definition for each in self.recorded} - self._here.keys():
-            self._here |= dict.fromkeys(new) | await measure_here(self.binaries, self.run_as, new)
+        unmeasured = {each.definition for each in self.recorded} - self._here.keys()
+        if unmeasured:
+            measured = await measure_here(self.binaries, self.run_as, unmeasured)
+            self._here |= {each: measured.get(each) for each in unmeasured}
         users: dict[str, dict[str, None]] = {}
         for database in (each for record in self.records for each in record.databases):
             for each in database.collations:
                 if change := self._change(each):
                     verb = "sorts" if change is Change.SORTING else "changes the case of"
-                    if any(known.sorting == UNKNOWN_ORDER for known in self.recorded):
+                    if self.has_unknown_order:
                         verb = "may sort"
                     users.setdefault(f"{verb} text by {each.locale} differently", {})[database.name] = None
         return [f"this machine {what} (for {database_names([*names])})" for what, names in users.items()]
@@ -165,8 +167,10 @@ class MachineCheck:
     def _change(self, recorded: Collation) -> Change:
         """Return how a recorded collation behaves differently here; one that was not measured counts as unchanged."""
         here = self._here.get(recorded.definition)
+        if here is None:
+            return Change.NONE
         measured = [each for each in self.recorded if each.sorting != UNKNOWN_ORDER]
-        return change_of(replace(here, version=recorded.version), measured) if here else Change.NONE
+        return change_of(replace(here, version=recorded.version), measured)
 
 
 def _of_databases(record: ServerRecord, only: Collection[str]) -> ServerRecord:

@@ -85,7 +85,8 @@ def was_used(into: Path) -> bool:
     if "replay_end" not in record:  # Without this field, only the folder of an earlier release has a control file.
         started = (into / "global" / "pg_control").exists() and not (into / "backup_label").exists()
         return started and "wal" not in record and not (into / "recovery.signal").exists()
-    end, size = Lsn.parse(record["replay_end"]), record["segment_size"]
+    end = Lsn.parse(record["replay_end"])
+    size = record["segment_size"]
     starts = {path: parse_segment_name(path.name, size)[1] * size for path in (into / "pg_wal").glob("[0-9A-F]" * 24)}
     return all(start > end for start in starts.values()) or any(
         each.kind is TimedKind.COMMIT and each.start >= end

@@ -52,8 +52,9 @@ class RecoveryMachine:
         Raises BadInput if the machine lacks something that the server needs. Raises Refused if it sorts differently,
         and the recovery starts no server that could rebuild the indexes.
         """
-        for text in other_processor(record, platform.machine(), rebuilds=self.starts) if record else ():
-            self._note(text)
+        if record:
+            for text in other_processor(record, platform.machine(), rebuilds=self.starts):
+                self._note(text)
         if self.check and self.starts:
             await self.check.add(record, self.only)
             # The measurement takes a second, in which the snapshot is fetched.

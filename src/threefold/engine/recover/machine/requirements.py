@@ -90,7 +90,8 @@ def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     with_icu = [each for each in record.databases if any(used.provider == "i" for used in each.collations)]
     if with_icu and "ICU" in offer.missing_options:
         yield Lack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, Effect.UNUSABLE)
-    if (with_lz4 := [each for each in record.databases if each.lz4]) and "lz4" in offer.missing_options:
+    with_lz4 = [each for each in record.databases if each.lz4]
+    if with_lz4 and "lz4" in offer.missing_options:
         yield Lack(f"a PostgreSQL with lz4{_used_by(with_lz4)}", programs, Effect.PARTLY_WORKS)
 
 
@@ -122,7 +123,9 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     def lack(kind: str, name: str, users: str, effect: Effect) -> Lack:
         """Describe a missing extension or library, with its ``users`` and the command that installs it."""
         command = packages.for_module(packages.module_name(name), offer.major, offer.installer)
-        return Lack(f"the {kind} {name}{users}", f"copy {name} to this machine" if name[0] == "/" else command, effect)
+        if name.startswith("/"):  # the user's own file, which no package has
+            command = f"copy {name} to this machine"
+        return Lack(f"the {kind} {name}{users}", command, effect)
 
     has_own_path = any(map(record.value, _SEARCH_PATHS))
     missing = set() if offer.extensions is None else extensions_in_use(record) - offer.extensions

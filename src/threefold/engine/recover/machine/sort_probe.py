@@ -47,7 +47,8 @@ async def _measure(single: SingleUser, definition: Collation, name: str) -> Coll
     """Create one collation under ``name`` in the empty cluster, and return it with its digests and version there."""
     database = "postgres"
     if definition.encoding not in {"", "UTF8"}:
-        database, encoding = name, plain_literal(definition.encoding)
+        database = name
+        encoding = plain_literal(definition.encoding)
         options = f"TEMPLATE template0 ENCODING {encoding} LOCALE 'C' LOCALE_PROVIDER libc"
         await single.run("postgres", [f"CREATE DATABASE {name} {options}"])
     deterministic = definition.deterministic

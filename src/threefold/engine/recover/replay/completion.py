@@ -90,7 +90,8 @@ async def end_at_target(
     ``found`` has the records that `WalScan` has kept. ``first_limits`` has the snapshot's values of limits such as
     max_connections. ``horizon`` is given if PostgreSQL is replaying the WAL before it already.
     """
-    pg_wal, extent = destination.into / "pg_wal", log.extent
+    pg_wal = destination.into / "pg_wal"
+    extent = log.extent
     history = parse_history(plan.timeline, extent.history_files.get(plan.timeline))
     find = partial(find_stop_point, pg_wal, plan, history, found, log_end=extent.end, horizon=horizon)
     stop = await asyncio.to_thread(find)
@@ -134,7 +135,9 @@ def _release_locked(replay: Replay, plan: Plan) -> None:
     That file is recovery.conf, which `unlock` removes. This also writes recovery.signal, and the end of the replay into
     the marker.
     """
-    destination, stop, limits = replay.destination, replay.stop, replay.highest_limits
+    destination = replay.destination
+    stop = replay.stop
+    limits = replay.highest_limits
     with destination.withheld_control.open("r+b") as file:
         os.pwrite(file.fileno(), for_replay(file.read(), timeline=stop.timeline, limits=limits), 0)
         os.fsync(file.fileno())

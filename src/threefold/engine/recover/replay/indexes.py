@@ -104,14 +104,7 @@ class IndexRebuild:
         for database, collations in usable.items():
             await self._make_right(database, collations)
         if not self.open_anyway and any(each.kind != "database" for each in self.faults):
-            more = len(self.faults) - _SHOWN_FAULTS
-            lines = [*map(str, self.faults[:_SHOWN_FAULTS]), *[f"and {more} more"] * (more > 0)]
-            raise NotOpened(
-                "the database is not opened, because it would give wrong answers with this machine's sort order:\n"
-                + "\n".join(lines),
-                hint="use a machine or an image that sorts like the old server"
-                + (f"; or {self.way_out}, correct these rows, and run REINDEX" if self.way_out else ""),
-            )
+            raise self._not_opened()
         # Unusable databases are closed last. After an error, the user may install the locale, and the next attempt
         # would not open a closed database again.
         if unusable := [each.name for each in self.faults if each.kind == "database"]:
@@ -141,7 +134,9 @@ class IndexRebuild:
         listed = await self._databases()
         listed = await self._usable(listed)
         self.progress.step("inspect", "checking the databases on this machine", total=len(listed), unit="databases")
-        reader, collations, needs = CollationReader(), {}, []
+        reader = CollationReader()
+        collations = {}
+        needs = []
         for each in listed:
             rows = partial(self._rows, each.name)
             collations[each.name] = await reader.in_use(rows)
@@ -149,13 +144,25 @@ class IndexRebuild:
             self.progress.advance(1)
         return {each.name: collations[each.name] for each in await self._usable(needs)}
 
+    def _not_opened(self) -> NotOpened:
+        """Return the error that lists the faults which keep the database closed."""
+        lines = ["the database is not opened, because it would give wrong answers with this machine's sort order:"]
+        lines += map(str, self.faults[:_SHOWN_FAULTS])
+        if len(self.faults) > _SHOWN_FAULTS:
+            lines.append(f"and {len(self.faults) - _SHOWN_FAULTS} more")
+        hint = "use a machine or an image that sorts like the old server"
+        if self.way_out:
+            hint += f"; or {self.way_out}, correct these rows, and run REINDEX"
+        return NotOpened("\n".join(lines), hint=hint)
+
     async def _usable(self, databases: Sequence[DatabaseNeeds]) -> list[DatabaseNeeds]:
         """Return the databases that can be used on this machine, and record a fault for each of the others.
 
         Raises BadInput for an unusable database, unless the check tolerates lacks. `run` then closes that database,
         because its indexes would be unchecked if the locale were installed later.
         """
-        usable, reasons = [], {}
+        usable = []
+        reasons = {}
         for each in databases:
             may_close = self.machine.tolerates and each.name != self.stays_open
             found = await self.machine.lacks(self._record([each])) if may_close else []
@@ -169,7 +176,8 @@ class IndexRebuild:
 
     def _record(self, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
         """Return the newest record of the old server with these databases in it, as `MachineCheck` needs it."""
-        return with_databases(self.machine.records[-1] if self.machine.records else ServerRecord(), databases)
+        newest = self.machine.records[-1] if self.machine.records else ServerRecord()
+        return with_databases(newest, databases)
 
     async def _databases(self) -> list[DatabaseNeeds]:
         """List the server's databases with their locales, by querying the first database that can be opened.

@@ -43,7 +43,8 @@ class InvalidPages:
         with self._log_file.open("rb") as log:
             log.seek(self._position)
             for line in log:
-                if (found := _WARNING.search(line)) and not is_left_out(int(found[2] or 0), int(found[3])):
+                found = _WARNING.search(line)
+                if found and not is_left_out(int(found[2] or 0), int(found[3])):
                     raise Damaged(
                         f"the log changes a page of {found[1].decode()} that the snapshot lacks",
                         hint="check the primary's disk, and name a time before the snapshot",

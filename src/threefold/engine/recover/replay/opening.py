@@ -218,8 +218,9 @@ class Opening:
         running = effective(server.data_dir)
         # PostgreSQL reads a prepared transaction from its segment until a restartpoint, which then deletes the segment.
         prepares = running.get(MAX_PREPARED, "0") != "0"
+        log_bytes = self.replay.stop.end - snapshot.start
         # A drill leaves the memory to production on the same machine, and counts the commits in the replayed segments.
-        data_bytes = None if self.drill else snapshot.size + self.replay.stop.end - snapshot.start
+        data_bytes = None if self.drill else snapshot.size + log_bytes
         server.settings = server.settings | replay_settings(data_bytes, self.files.chosen, restartpoints=prepares)
         if rest is None:
             return await self._promote()

@@ -55,7 +55,8 @@ async def replay_while_fetching(
         await feed.complete()
 
     async with _connected(server) as (reader, writer):
-        replaying, fetching = asyncio.create_task(replay()), asyncio.create_task(complete())
+        replaying = asyncio.create_task(replay())
+        fetching = asyncio.create_task(complete())
         answering = asyncio.create_task(_answer(reader, writer, feed, plan, before_promotion=fetching.cancel))
         tasks: set[asyncio.Task[Any]] = {replaying, fetching, answering}
         try:
@@ -101,7 +102,8 @@ async def _answer(
     The answer is the same name. After the first segment, PostgreSQL asks for the next timeline's history only when its
     replay has ended, so ``before_promotion`` is called at that request.
     """
-    size, has_begun = plan.snapshot.segment_size, False
+    size = plan.snapshot.segment_size
+    has_begun = False
     async for line in reader:
         name = line.decode().strip()
         if not name.endswith(".history"):

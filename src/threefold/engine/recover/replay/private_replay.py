@@ -29,7 +29,8 @@ async def privately(server: Server) -> AsyncIterator[None]:
 
     The server has only a private socket, and connects to no other server.
     """
-    own, libraries = server.settings, libraries_kept(effective(server.data_dir).get(PRELOADED, ""))
+    own = server.settings
+    libraries = libraries_kept(effective(server.data_dir).get(PRELOADED, ""))
     with folder_for_server("threefold-") as folder:
         if os.geteuid() == 0:
             os.chown(folder, server.account.uid, server.account.gid)

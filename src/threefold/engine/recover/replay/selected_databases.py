@@ -79,8 +79,10 @@ class SelectedDatabases:
 
         def is_left_out(file: File) -> bool:
             """Decide whether a file stays unrestored: a relation or the PG_VERSION of a database that is not wanted."""
-            other = (oid := database_of(file)) and oid not in restored
-            return bool(other and (number_of(file) or file.path.endswith(f"/{_VERSION}")))
+            database = database_of(file)
+            if not database or database in restored:
+                return False
+            return bool(number_of(file)) or file.path.endswith(f"/{_VERSION}")
 
         return cls(frozenset(names), restored, SnapshotPart.without(manifest, is_left_out))
 
@@ -96,7 +98,8 @@ class SelectedDatabases:
         Damaged if a kept one lacks pages, and Unavailable.
         """
         progress.step("drop-databases", "dropping the other databases", unit="databases")
-        folder, settings = server.data_dir, {**server.settings, "shared_preload_libraries": ""}
+        folder = server.data_dir
+        settings = {**server.settings, "shared_preload_libraries": ""}
         single = SingleUser(server.binaries, folder, server.account, settings, server.before_exec)
         databases = await single.run("template1", query=_DATABASES)
         others = [each for each in databases if not (self._is_selected(each) and _is_complete(folder, each))]

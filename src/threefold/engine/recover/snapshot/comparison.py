@@ -77,7 +77,8 @@ def _batches(files: Sequence[tuple[File, Path]]) -> Iterator[list[_Run]]:
             count += len(batch[-1][1])
             if count >= _BATCH_CHUNKS:
                 yield batch
-                batch, count = [], 0
+                batch = []
+                count = 0
     yield batch
 
 

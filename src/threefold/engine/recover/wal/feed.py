@@ -56,7 +56,9 @@ class WalFeed:
         self.owner = owner
         self.deletes = False
         self.is_full = asyncio.Event()  # the fetch has waited for the replay, which may therefore begin
-        self._pg_wal, self._plan, self._on_obstacle = pg_wal, plan, on_obstacle
+        self._pg_wal = pg_wal
+        self._plan = plan
+        self._on_obstacle = on_obstacle
         self._size = plan.snapshot.segment_size
         self._search = HorizonSearch(pg_wal, plan)
         self._horizons: deque[Lsn] = deque()  # the horizons that the replay has not passed yet
@@ -75,8 +77,10 @@ class WalFeed:
         ``found`` has the records that `WalScan` has kept so far. After an obstacle, nothing more is released, and the
         fetch no longer waits.
         """
-        window, whole = window_bytes(self._size), Lsn(end - end % self._size)
-        if self._search.obstacle or whole - self._search.searched < window // _STEPS_IN_A_WINDOW:
+        window = window_bytes(self._size)
+        whole = Lsn(end - end % self._size)
+        is_worth_a_search = whole - self._search.searched >= window // _STEPS_IN_A_WINDOW
+        if self._search.obstacle or not is_worth_a_search:
             return
         await asyncio.to_thread(self._search.advance, whole, found)
         if stopped_by := self._search.obstacle:

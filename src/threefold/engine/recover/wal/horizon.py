@@ -44,7 +44,8 @@ class HorizonSearch:
         self.horizon = Horizon(plan.start, plan.snapshot.start)
         self.obstacle: WholeRecord | None = None
         self.searched = plan.start
-        self._pg_wal, self._plan = pg_wal, plan
+        self._pg_wal = pg_wal
+        self._plan = plan
 
     def advance(self, placed: Lsn, found: Sequence[WholeRecord]) -> None:
         """Move the horizon as far as the newly written WAL proves to be before the end of the replay.
@@ -52,13 +53,17 @@ class HorizonSearch:
         ``placed`` is the end of the whole segments in ``pg_wal``. ``found`` has the records that `WalScan` has kept so
         far.
         """
-        size, start = self._plan.snapshot.segment_size, self._plan.snapshot.start
+        size = self._plan.snapshot.segment_size
+        start = self._plan.snapshot.start
         self.obstacle = next((each for each in found if each.record.start >= start and obstacle(each)), None)
         end = min(placed, self.obstacle.record.start) if self.obstacle else placed
         wal = RestoredWal(self._pg_wal, self._plan, end, self.horizon)
         certain = self._before_the_end(wal, end)
         self.searched = placed
-        if certain is not None and (until := Lsn(certain - certain % size)) > self.horizon.until:
+        if certain is None:
+            return
+        until = Lsn(certain - certain % size)  # PostgreSQL asks for whole segments
+        if until > self.horizon.until:
             self.horizon = wal.horizon_at(until)
 
     def _before_the_end(self, wal: RestoredWal, end: Lsn) -> Lsn | None:
@@ -66,7 +71,8 @@ class HorizonSearch:
 
         Returns None if no such record is found.
         """
-        target, size = self._plan.target, self._plan.snapshot.segment_size
+        target = self._plan.target
+        size = self._plan.snapshot.segment_size
         if not isinstance(target, Time):
             return wal.first_record(Lsn((end - 1) // size * size))
         second = wal.last_commit_from(self.searched, end)

@@ -72,7 +72,8 @@ def split(start: int, data: bytes | memoryview, size: int) -> Iterator[tuple[Lsn
     while view:
         piece = view[: size - start % size]
         yield Lsn(start), piece
-        start, view = start + len(piece), view[len(piece) :]
+        start = start + len(piece)
+        view = view[len(piece) :]
 
 
 def refuse_gap(expected: Lsn, start: Lsn) -> None:
@@ -144,7 +145,8 @@ class WalFiles:
         for at, piece in split(start, data, self._size):
             self._file = self._file or create(self._pg_wal, self._owner)
             self._file.write(piece)
-            self._at, self._timeline = Lsn(at + len(piece)), timeline
+            self._at = Lsn(at + len(piece))
+            self._timeline = timeline
             if self._at % self._size == 0:
                 self._complete(self._file)
 

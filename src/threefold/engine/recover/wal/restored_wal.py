@@ -57,7 +57,9 @@ class RestoredWal:
         self._segments = {path.name[8:]: path for path in sorted(pg_wal.glob("?" * 24))}
         self._size = plan.snapshot.segment_size
         self._horizon = horizon or Horizon(plan.start, plan.snapshot.start)
-        self._start, self._end = max(plan.snapshot.start, self._horizon.until), end
+        self._start = max(plan.snapshot.start, self._horizon.until)
+        self._end = end
+        self._windows = -(-end // _WINDOW_BYTES)  # the number after that of the last window
 
     def first_after(self, moment: datetime) -> Lsn | None:
         """Find where a replay to the time ``moment`` has to stop: before the first later commit, abort or PREPARE.
@@ -65,7 +67,8 @@ class RestoredWal:
         Returns the start of that record. If there is none, but a later checkpoint shows that the log reaches
         ``moment``, it returns the log's end, and otherwise None.
         """
-        low, high = self._start // _WINDOW_BYTES, -(-self._end // _WINDOW_BYTES)
+        low = self._start // _WINDOW_BYTES
+        high = self._windows
         # Bisect for the first window from which on the next end of a transaction is later than the moment.
         while low < high:
             middle = (low + high) // 2
@@ -74,7 +77,7 @@ class RestoredWal:
                 high = middle
             else:
                 low = max(middle, first.start // _WINDOW_BYTES) + 1
-        for record in self._timed(max(low - _ORDERED_WINDOWS, 0), -(-self._end // _WINDOW_BYTES)):
+        for record in self._timed(max(low - _ORDERED_WINDOWS, 0), self._windows):
             if record.kind in _TRANSACTION_ENDS and record.at > moment:
                 return record.start
         for record in self._backwards(self._end):
@@ -96,16 +99,18 @@ class RestoredWal:
         """Return a horizon at the later position ``until``, which remembers the last transactions before it."""
         ends = (each for each in self._beginning_before(until, self._start) if each.kind in _TRANSACTION_ENDS)
         last = next(ends, None)
-        commit = last if last is None or last.kind is TimedKind.COMMIT else self.last_commit_from(self._start, until)
         earlier = self._horizon
-        return Horizon(until, last.end if last else earlier.quiet_from, commit.at if commit else earlier.last_commit)
+        if last is None:
+            return Horizon(until, earlier.quiet_from, earlier.last_commit)
+        commit = last if last.kind is TimedKind.COMMIT else self.last_commit_from(self._start, until)
+        return Horizon(until, last.end, commit.at if commit else earlier.last_commit)
 
     def commits_after(self, found: WholeRecord) -> bool:
         """Decide whether the transaction of the record ``found`` commits within this WAL.
 
         The answer is no if it aborts, or if the server shuts down or the WAL ends before its commit.
         """
-        for each in self._timed(found.record.start // _WINDOW_BYTES, -(-self._end // _WINDOW_BYTES)):
+        for each in self._timed(found.record.start // _WINDOW_BYTES, self._windows):
             if each.start > found.record.start and (each.xid == found.xid or each.shutdown):
                 return each.kind is TimedKind.COMMIT
         return False
@@ -202,7 +207,8 @@ class RestoredWal:
         ``first`` is the number of the first window, and ``behind`` the number after the last one.
         """
         for window in range(first, behind):
-            begin, until = Lsn(window * _WINDOW_BYTES), min(self._end, Lsn((window + 1) * _WINDOW_BYTES))
+            begin = Lsn(window * _WINDOW_BYTES)
+            until = min(self._end, Lsn((window + 1) * _WINDOW_BYTES))
             for record in timed_records(self._window(begin), start=begin, segment_size=self._size, until=until):
                 if record.start >= self._start:
                     yield record
@@ -224,7 +230,8 @@ class RestoredWal:
 
     def _read(self, begin: int, until: int) -> bytes:
         """Read the WAL from ``begin`` to ``until`` from the files, but not past its end or a missing segment."""
-        data, until = b"", min(until, self._end)
+        data = b""
+        until = min(until, self._end)
         while begin < until:
             path = self._segments.get(segment_name(0, begin // self._size, self._size)[8:])
             if path is None:

@@ -76,24 +76,34 @@ def find_stop_point(
 
     Raises BadInput if the target is not in the log, or is before the end of the snapshot.
     """
-    wal, snapshot, notes = RestoredWal(pg_wal, plan, plan.end, horizon), plan.snapshot, []
+    wal = RestoredWal(pg_wal, plan, plan.end, horizon)
+    snapshot = plan.snapshot
+    notes = []
     end = _end_of_target(wal, plan)
     quiet_until = end if isinstance(plan.target, Time) else 0
     quiet_from = wal.last_transaction_end(end)
-    earlier = isinstance(plan.target, Time | Position)
-    if earlier and (first := earlier_end(between(found, snapshot.stop, end), quiet_from)):
-        end = first.record.start
-        notes.append(f"the replay ends before {statement(first)}, which was not committed at the target")
+    is_chosen_end = isinstance(plan.target, Time | Position)
+
+    # End before a statement that has changed files, but has not committed at the target.
+    uncommitted = earlier_end(between(found, snapshot.stop, end), quiet_from) if is_chosen_end else None
+    if uncommitted:
+        end = uncommitted.record.start
+        notes.append(f"the replay ends before {statement(uncommitted)}, which was not committed at the target")
+
     # The end moves back only if it is before the log's end anyway: a server that has all WAL can continue the log.
     if isinstance(plan.target, Time) and end < log_end:
         cleanups = (each.record.end for each in between(found, quiet_from, end) if each.type == DROP_DATABASE)
         # The move of a database deletes its old files after the commit, and these records stay in the replay.
         end = max(quiet_from, snapshot.stop, *cleanups)
-    skip_from = snapshot.stop if may_skip and earlier and end < log_end else None
-    reviewed = review(between(found, snapshot.start, end), RestoredWal(pg_wal, plan, end), skip_from=skip_from)
-    notes += move_warnings(between(found, snapshot.start, end), snapshot.stop)
-    timeline = plan.timeline if end == log_end else timeline_at(history, end - 1)
+
+    # Decide on the drops that remain in the replay without their commit.
+    replayed = between(found, snapshot.start, end)
+    skips = may_skip and is_chosen_end and end < log_end
+    reviewed = review(replayed, RestoredWal(pg_wal, plan, end), skip_from=snapshot.stop if skips else None)
+    notes += move_warnings(replayed, snapshot.stop)
     notes += reviewed.notes
+
+    timeline = plan.timeline if end == log_end else timeline_at(history, end - 1)
     return StopPoint(end, timeline, wal.last_commit(end), quiet_from, reviewed.skipped, notes, quiet_until)
 
 
@@ -121,7 +131,8 @@ def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
     The rest of the last segment becomes zeros, which PostgreSQL takes for the end of the WAL. Later timelines are
     deleted, too: otherwise PostgreSQL would record the newest of them as the new timeline's parent.
     """
-    size, end = plan.snapshot.segment_size, stop.end
+    size = plan.snapshot.segment_size
+    end = stop.end
     for each in stop.skipped:
         RestoredWal(pg_wal, plan, end).replace(each, each.without_effect())
     for timeline in range(stop.timeline + 1, plan.timeline + 1):

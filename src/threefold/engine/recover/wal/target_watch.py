@@ -24,7 +24,8 @@ class TargetWatch:
     """
 
     def __init__(self, snapshot: Summary, moment: datetime) -> None:
-        self._snapshot, self._moment = snapshot, moment
+        self._snapshot = snapshot
+        self._moment = moment
         self._kept = b""
 
     def has_passed(self, at: Lsn, data: bytes) -> bool:
@@ -33,7 +34,8 @@ class TargetWatch:
         The fetch can then stop. A record from before the snapshot's end does not count, because the replay needs the
         WAL up to there.
         """
-        start, wal = Lsn(at - len(self._kept)), self._kept + data
+        start = Lsn(at - len(self._kept))
+        wal = self._kept + data
         self._kept = wal[-(len(wal) % PAGE_BYTES + _KEPT_BYTES) :]
         for record in timed_backwards(wal, start=start, segment_size=self._snapshot.segment_size):
             if record.at > self._moment:

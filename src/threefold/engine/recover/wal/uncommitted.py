@@ -20,6 +20,7 @@ from threefold.postgres.wal.database_records import (
     COPY_DATABASE,
     DROP_DATABASE,
     UPDATE_IN_PLACE,
+    InvalidMark,
     database_oid,
     invalid_mark,
     moves,
@@ -56,7 +57,7 @@ def statement(found: WholeRecord) -> str:
 
     An example is "DROP DATABASE crm". Returns "" for all other records.
     """
-    if found.type == UPDATE_IN_PLACE and (mark := invalid_mark(found)):
+    if mark := _drop_mark(found):
         return f"DROP DATABASE {mark.name}"
     # Without a transaction, this record only deletes the old files after the commit of a move.
     if found.type == DROP_DATABASE and found.xid:
@@ -64,7 +65,14 @@ def statement(found: WholeRecord) -> str:
     if found.type == COPY_DATABASE:
         verb = "ALTER DATABASE SET TABLESPACE" if moves(found) else "CREATE DATABASE"
         return f"{verb} (OID {database_oid(found)})"
-    return f"DROP TABLESPACE (OID {tablespace_oid(found)})" if found.type == DROP_TABLESPACE else ""
+    if found.type == DROP_TABLESPACE:
+        return f"DROP TABLESPACE (OID {tablespace_oid(found)})"
+    return ""
+
+
+def _drop_mark(found: WholeRecord) -> InvalidMark | None:
+    """Return the mark by which DROP DATABASE makes a database invalid, or None for any other record."""
+    return invalid_mark(found) if found.type == UPDATE_IN_PLACE else None
 
 
 def earlier_end(replayed: Sequence[WholeRecord], after: Lsn) -> WholeRecord | None:
@@ -81,7 +89,7 @@ def first_records(found: Sequence[WholeRecord]) -> list[WholeRecord]:
 
     DROP DATABASE has two such records: the one that marks the database as invalid, and the one that deletes its files.
     """
-    marked = {mark.oid for each in found if each.type == UPDATE_IN_PLACE and (mark := invalid_mark(each))}
+    marked = {mark.oid for each in found if (mark := _drop_mark(each))}
     return [
         each for each in found if statement(each) and not (each.type == DROP_DATABASE and database_oid(each) in marked)
     ]
@@ -117,20 +125,30 @@ def _uncommitted_drops(
     """
     begun: dict[tuple[str, int], list[WholeRecord]] = {}
     for each in replayed:
-        if each.type == UPDATE_IN_PLACE and (mark := invalid_mark(each)):
+        if mark := _drop_mark(each):
             begun.setdefault(("database", mark.oid), []).append(each)
         elif each.type in {DROP_DATABASE, DROP_TABLESPACE} and each.xid:
-            key = (
-                ("database", database_oid(each)) if each.type == DROP_DATABASE else ("tablespace", tablespace_oid(each))
-            )
+            key = _dropped_object(each)
             begun.setdefault(key, []).append(each)
             if wal.commits_after(each):
                 del begun[key]
     for records in begun.values():
-        first = records[0]
-        mark = invalid_mark(first) if first.type == UPDATE_IN_PLACE else None
-        # Skipping does not help if a later image of pg_database's page would mark the database as invalid again.
-        yield first, records, not wal.has_image_after(first, mark.page) if mark else first.type == DROP_TABLESPACE
+        yield records[0], records, _can_skip(records[0], wal)
+
+
+def _dropped_object(drop: WholeRecord) -> tuple[str, int]:
+    """Return the kind and the OID of what a DROP DATABASE or DROP TABLESPACE record deletes."""
+    if drop.type == DROP_DATABASE:
+        return "database", database_oid(drop)
+    return "tablespace", tablespace_oid(drop)
+
+
+def _can_skip(first: WholeRecord, wal: ReplayedWal) -> bool:
+    """Decide whether skipping the drop that begins with ``first`` leaves its database or tablespace intact."""
+    if mark := _drop_mark(first):
+        # A later image of pg_database's page would mark the database as invalid again.
+        return not wal.has_image_after(first, mark.page)
+    return first.type == DROP_TABLESPACE
 
 
 def _unfinished_moves(replayed: Sequence[WholeRecord]) -> Iterator[str]:

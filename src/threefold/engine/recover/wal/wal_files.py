@@ -33,7 +33,8 @@ async def prepared_wal(log: OpenLog, scan: WalScan, end: Lsn, enough: Enough | N
     ``enough`` sees each piece, and can end the reading early, unless at most one segment is left. Raises Damaged if the
     log has a gap.
     """
-    async with aclosing(log.read(scan.end, end, may_stop=True) if enough else log.read(scan.end, end)) as pieces:
+    reading = log.read(scan.end, end, may_stop=True) if enough else log.read(scan.end, end)
+    async with aclosing(reading) as pieces:
         async for timeline, at, data in pieces:
             refuse_gap(scan.end, at)
             if scan.add(timeline, data):
@@ -63,7 +64,8 @@ async def scan_log(
     """
     scan = WalScan(segment_begin(snapshot), snapshot.segment_size)
     progress.step("search-wal", title, total=end - scan.end)
-    async for _, _, data in prepared_wal(log, scan, end, (lambda *_: bool(until(scan.found))) if until else None):
+    enough = (lambda *_: bool(until(scan.found))) if until else None
+    async for _, _, data in prepared_wal(log, scan, end, enough):
         progress.advance(len(data))
     return scan.found
 
@@ -102,7 +104,8 @@ async def _place(
     because PostgreSQL would follow them (timelines.py). ``enough`` can end the fetch before ``end``, and ``feed`` can
     slow it down.
     """
-    pg_wal, start = into / "pg_wal", segment_begin(snapshot)
+    pg_wal = into / "pg_wal"
+    start = segment_begin(snapshot)
     pg_wal.mkdir(mode=0o700, exist_ok=True)
     histories = log.extent.history_files
     kept = {number: histories[number] for number in histories if newest is None or number <= newest}
