@@ -12,6 +12,7 @@ import sys
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import psycopg
@@ -36,9 +37,11 @@ from tests.support.waiting import until
 from threefold.engine.recover.plan.targets import Latest, Position, Time
 from threefold.engine.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.engine.recover.replay import fast_replay
+from threefold.engine.recover.replay.meter import ReplayMeter
 from threefold.engine.recover.request import RecoveryRequest, ServerOptions
 from threefold.engine.recover.run import recover
 from threefold.engine.recover.settings import original_server
+from threefold.engine.recover.wal.restored_wal import RestoredWal
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import find_binaries
@@ -140,6 +143,57 @@ async def test_the_log_is_replayed_while_it_is_fetched_and_the_server_gets_its_o
         whole = await made.request(replace(log, into=made.home / "whole"))
         assert (done.moment, done.last_commit, done.wal_end) == (whole.moment, whole.last_commit, whole.wal_end)
         assert done.promoted.last_commit == whole.last_commit != ""
+
+
+async def test_the_last_commit_before_a_bulk_change_is_found_from_every_position():
+    async with site() as made:
+        await made.write(1)
+        for megabytes in (5, 1, 3):  # more and less than the stretch that one read tests
+            await made.primary.sql("INSERT INTO t VALUES (1)")
+            await made.primary.sql(f"SELECT pg_logical_emit_message(false, '', repeat('x', {megabytes * MB}))")
+        await made.write(1)
+        done = await made.request(await made.log())
+        wal = RestoredWal(done.into / "pg_wal", done.plan, done.wal_end)
+        commits = wal.commits(done.plan.snapshot.start, done.wal_end)
+        assert len(commits) >= 5
+        ends = {*range(commits[0].end, done.wal_end, 300_000), *(each.end for each in commits)}
+        for end in ends:
+            assert wal.last_commit(Lsn(end)) == [each.at for each in commits if each.end <= end][-1]
+
+
+async def test_the_write_back_begins_when_the_replay_has_ended_and_takes_the_large_files(tmp_path, monkeypatch):
+    (tmp_path / "base/5").mkdir(parents=True)
+    (tmp_path / "base/5/1").write_bytes(bytes(8 * MB))
+    (tmp_path / "base/5/2").write_bytes(bytes(8192))
+    signal = tmp_path / "recovery.signal"
+    signal.touch()
+    started, start_write_back = [], fast_replay.start_write_back
+
+    def watched(path):
+        start_write_back(path)
+        started.append((path.name, signal.exists()))
+
+    class EndsTheReplay:
+        async def sleep(self, seconds):
+            signal.unlink(missing_ok=True)
+            await CLOCK.sleep(seconds)
+
+    monkeypatch.setattr(fast_replay, "start_write_back", watched)
+    async with fast_replay.early_write_back(tmp_path, EndsTheReplay()):
+        await until(lambda: len(started) > 1, "a second pass")
+    assert set(started) == {("1", False)}
+
+
+def test_the_meter_counts_the_segments_in_the_title_of_a_child(monkeypatch):
+    titles = iter(["checkpointer", *(f"startup recovering {1:08X}{number:016X}" for number in (7, 7, 9, 8, 10))])
+    child = SimpleNamespace(cmdline=lambda: [next(titles, "startup")])
+    searches = []
+    monkeypatch.setattr(
+        psutil, "Process", lambda pid: searches.append(pid) or SimpleNamespace(children=lambda: [child])
+    )
+    meter = ReplayMeter(SimpleNamespace(pid=1), MB)
+    assert [replayed for _ in range(100) if (replayed := meter.newly_replayed())] == [2 * MB, MB]
+    assert len(searches) == 2
 
 
 def can_start(data_dir, major=18):
