@@ -17,7 +17,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv compile demo test test-all test-turn test-long test-extra containers scenarios durations lint format \
-  soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs screenshots release package lock clean
+  soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs reference screenshots release package lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' Makefile | while read -r target text; do \
@@ -144,6 +144,9 @@ patroni: $(PATRONI_VENV)/.made-from-lock  ## install Patroni for the tests; they
 
 docs: $(DOCS_VENV)/.made-from-lock  ## build the manual as a site in build/site; a broken link fails it
 	@$(BIN)/python -m tools.manual $(DOCS_VENV)/bin/zensical
+
+reference: $(STAMP)  ## write the settings, findings and metrics from their definitions into docs/reference
+	@$(BIN)/python -m tools.manual.renew
 
 screenshots: $(STAMP)  ## take the manual's pictures of the CRM again; needs Chromium
 	@$(BIN)/python -m pytest tools/manual/screenshots.py

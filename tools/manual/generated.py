@@ -1,4 +1,4 @@
-"""The parts of the reference that are generated from the code. A page names one with `<!-- generated: ... -->`."""
+"""The parts of the reference that only the site has. A page names one with `<!-- generated: ... -->`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 import typer
+from tools.manual.tables import table
 from typer.core import TyperGroup
 
 from threefold.cli.main import make_app
@@ -20,10 +21,11 @@ _COMMON_OPTIONS = {"--json", "--quiet", "--config", "--system"}  # the page name
 def commands() -> str:
     """Each command with the text, the options and the examples of its `--help`."""
     root = typer.main.get_command(make_app())
-    return "\n\n".join(block for name, command in _commands("threefold", root) for block in _describe(name, command))
+    return "\n\n".join(block for name, command in each_command("threefold", root) for block in _describe(name, command))
 
 
-def _commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
+def each_command(name: str, command: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the commands below ``command`` that `--help` lists, each with its full name."""
     if not isinstance(command, TyperGroup):
         yield name, command
         return
@@ -31,7 +33,7 @@ def _commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
     for verb in sorted(command.list_commands(context)):
         child = command.get_command(context, verb)
         if child is not None and not child.hidden:
-            yield from _commands(f"{name} {verb}", child)
+            yield from each_command(f"{name} {verb}", child)
 
 
 def _describe(name: str, command: Any) -> Iterator[str]:
@@ -69,8 +71,7 @@ def _paragraphs(text: str) -> list[str]:
 
 
 def _table(titles: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
-    cells = [titles, ("---",) * len(titles), *rows]
-    return "\n".join("| " + " | ".join(_escape(cell).replace("|", "\\|") for cell in row) + " |" for row in cells)
+    return table(titles, [tuple(map(_escape, row)) for row in rows])
 
 
 def _escape(text: str) -> str:

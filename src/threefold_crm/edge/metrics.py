@@ -12,7 +12,9 @@ from threefold_crm.edge.gate import ANY_NAME as HEALTH_PATHS
 from threefold_crm.edge.gate import is_public
 from threefold_crm.sql.database import Database
 
-LATENCY = Metric("threefold_crm_request_seconds", "Time until the response begins, by class of status.", "histogram")
+LATENCY = Metric(
+    "threefold_crm_request_seconds", "By `status`, from 2xx to 5xx: time until the response begins.", "histogram"
+)
 IN_PROGRESS = Metric("threefold_crm_requests_in_progress", "Requests whose response has not begun.")
 QUEUED = Metric("threefold_crm_requests_queued", "Requests that wait for a database connection.")
 WRITABLE = Metric("threefold_crm_database_writable", "1 if the CRM is connected to a primary.")

@@ -1,16 +1,13 @@
-"""Single checks, and the reference of their list."""
+"""Single checks."""
 
 import os
-import re
 from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from tests.support import ROOT
 from tests.support.storage.memory import MemoryStore
-from threefold.assembly.settings.sections import load_tables
 from threefold.engine.health import recognition
 from threefold.engine.health.checks import Check, InStatus, reported
 from threefold.kernel.clock import SystemClock
@@ -21,18 +18,7 @@ from threefold.operations.monitoring.stored_facts import NEVER, Snapshots
 from threefold.operations.status.recent import RecentAnswers
 from threefold.storage.stores.store import CreateResult, Unknown
 from threefold.workflows.checks import conditional_create, disks, receivers, unlogged
-from threefold.workflows.checks.catalogue import checks_of
 from threefold.workflows.status.checks import read_findings
-
-
-def test_the_reference_has_each_check_with_its_findings(tmp_path) -> None:
-    stores = [{"name": f"S{n}", "url": f"s3://bucket{n}"} for n in (1, 2, 3)]
-    tables = {"system": {"name": "crm", "dsn": ""}, "keys": {"master": "file:none"}, "store": stores}
-    checks = checks_of(Mock(settings=load_tables(tmp_path / "threefold.toml", tables), parts=Mock(clock=SystemClock())))
-    page = (ROOT / "docs/reference/checks.md").read_text().split("## The list")[1]
-    rows = dict(re.findall(r"(?m)^\| `([\w-]+)` \|(.*?)\|", page))
-    assert sorted(rows) == sorted(each.name for each in checks)
-    assert [kind for each in checks for kind in each.kinds if f"`{kind}" not in rows[each.name]] == []
 
 
 async def test_a_store_that_overwrites_is_critical_and_a_silent_one_unknown() -> None:

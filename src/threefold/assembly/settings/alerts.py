@@ -52,74 +52,75 @@ Receiver = Annotated[str, AfterValidator(_is_webhook), BeforeValidator(clean)]
 
 
 class Alerts(Section):
-    """Messages about faults of the protection, and about mass changes (`threefold records watch`)."""
+    """[Messages](docs/reference/alerts.md) about faults of the protection and, from `rows` on, about mass changes.
+
+    With this section, `threefold up` also runs `threefold records watch`, which finds the mass changes.
+    """
 
     phone: Annotated[str, AfterValidator(_is_phone), BeforeValidator(clean)] | None = Field(
         default=None,
         repr=False,
-        description="The address of ntfy, Gotify or Telegram that receives each alert, best by reference. "
-        "Absent: none.",
+        description="[The address of ntfy, Gotify or Telegram](docs/reference/alerts.md#phone), or better a reference "
+        "to it.",
     )
     webhook: Receiver | None = Field(
-        default=None,
-        description="The URL that receives each alert as a POST with JSON. Give a URL that contains a secret by "
-        "reference. Absent: no webhook.",
+        default=None, description="The URL that receives each alert as a POST with JSON, or a reference to it."
     )
     webhook_format: Literal["json", "teams", "google-chat", "discord"] | None = Field(
         default=None,
-        description="The format of the webhook's body: json, teams, google-chat or discord. Absent: recognised by the "
-        "URL's path, else json.",
+        description="[The format](docs/reference/alerts.md#webhook-formats) of the webhook's body. Absent: by the "
+        "URL's path.",
     )
     secret: Reference | None = Field(
-        default=None, description="The key that signs the webhook's requests, by reference. Absent: no signature."
+        default=None, description="The key that signs the webhook's requests. Absent: no signature."
     )
     email: Annotated[tuple[Mailbox, ...], BeforeValidator(_as_list)] = Field(
         default=(), description="The addresses that receive each alert by e-mail."
     )
     email_from: Mailbox | None = Field(
-        default=None,
-        description="The sender's address. Absent: smtp_user with OAuth, else threefold@ and the name of the host.",
+        default=None, description="The sender's address. Absent: threefold@HOST; with OAuth, `smtp_user`."
     )
     smtp_server: MailServerAddress | None = Field(
         default=None, description="The mail server, as HOST:PORT. Required for e-mail."
     )
     smtp_tls: Literal["starttls", "tls", "none"] | None = Field(
-        default=None,
-        description="starttls, tls (from the start) or none. Absent: tls for port 465, otherwise starttls.",
+        default=None, description="How the connection is encrypted. Absent: `tls` for port 465, else `starttls`."
     )
     smtp_ca_file: Path | None = Field(
         default=None, description="A PEM file of certificates to trust, in addition to the system's."
     )
     smtp_user: str | None = Field(default=None, description="The user at the mail server. Absent: no login.")
-    smtp_password: Reference | None = Field(default=None, description="The user's password, by reference.")
-    oauth: OAuth | None = Field(default=None, description="OAuth 2 instead of a password.")
+    smtp_password: Reference | None = Field(default=None, description="The user's password.")
+    oauth: OAuth | None = Field(
+        default=None, description="OAuth 2 instead of a password, with the keys of [crm.mail.oauth]."
+    )
     heartbeat: Receiver | None = Field(
         default=None,
-        description="A URL that the DRaaS server calls with GET while the system is protected, as Healthchecks and "
-        "Uptime Kuma expect. It may be given by reference. Absent: no heartbeat.",
+        description="A URL that [is called while the system is protected](docs/reference/alerts.md#heartbeat), or a "
+        "reference to it.",
     )
-    faults: bool = Field(default=True, description="Whether faults are reported. false: only mass changes are.")
+    faults: bool = Field(default=True, description="Whether faults are reported. With false, only mass changes are.")
     delay: Duration = Field(
-        default=timedelta(seconds=30),
-        description="How long a fault, or its end, lasts before it is reported. A duration.",
+        default=timedelta(seconds=30), description="How long a fault, or its end, lasts before it is reported."
     )
     messages: Literal["grouped", "single"] = Field(
         default="grouped",
-        description="For e-mail and the phone. grouped: one message for all faults of one cause. single: one for each.",
+        description="For e-mail and the phone: [one message for all faults of one "
+        "cause](docs/reference/alerts.md#one-event-one-message), or one for each fault.",
     )
     webhook_messages: Literal["grouped", "single"] = Field(
-        default="single", description="The same for the webhook. `threefold init` writes grouped."
+        default="single", description="The same for the webhook. `threefold init` writes `grouped`."
     )
     reminder: Duration = Field(
         default=timedelta(days=1),
-        description="A critical grouped message is repeated after this time, by default 1d, and a warning after seven "
-        "times as long. 0s: never.",
+        description="A critical grouped message is repeated after this time, and a warning after seven times as long. "
+        "0s: never.",
     )
     max_snapshot_age: Duration = Field(
-        default=timedelta(days=2), description="A snapshot is overdue after this time, by default 2d. 0s: never."
+        default=timedelta(days=2), description="A snapshot is overdue after this time. 0s: never."
     )
     max_scrub_age: Duration = Field(
-        default=timedelta(days=40), description="A scrub is overdue after this time, by default 40d. 0s: never."
+        default=timedelta(days=40), description="A scrub is overdue after this time. 0s: never."
     )
     max_drill_age: Duration | None = Field(
         default=None,
@@ -127,17 +128,16 @@ class Alerts(Section):
         "due by [drill].",
     )
     max_upgrade_age: Duration = Field(
-        default=timedelta(hours=6),
-        description="`threefold upgrade finish` is overdue after this time, by default 6h. 0s: never.",
+        default=timedelta(hours=6), description="`threefold upgrade finish` is overdue after this time. 0s: never."
     )
     max_files_lag: Duration = Field(
-        default=timedelta(minutes=15),
-        description="A changed file is overdue in the stores after this time, by default 15m. 0s: never.",
+        default=timedelta(minutes=15), description="A changed file is overdue in the stores after this time. 0s: never."
     )
     refresh: Duration = Field(
         default=timedelta(minutes=5),
         ge=timedelta(seconds=1),
-        description="How often the times of snapshots, scrubs and drills are read from the stores. A duration.",
+        description="How often the times of snapshots, scrubs and drills are read from the stores. A lower value also "
+        "shortens the intervals of most [checks](docs/reference/checks.md).",
     )
     rows: int = Field(
         default=1000, ge=1, description="A transaction that updates or deletes this many rows raises an alert."
@@ -148,12 +148,12 @@ class Alerts(Section):
         le=100,
         description="A transaction that updates or deletes this percentage of one table raises an alert.",
     )
-    table_rows: int = Field(default=50, ge=1, description="The number of rows from which table_percent applies.")
+    table_rows: int = Field(default=50, ge=1, description="The number of rows from which `table_percent` applies.")
     ignore: tuple[str, ...] = Field(
-        default=(), description='Tables that raise no alert, as patterns such as "sessions" or "staging.*".'
+        default=(), description="Tables that raise no alert, as patterns such as `staging.*`."
     )
     interval: Duration = Field(
-        default=timedelta(seconds=10), gt=timedelta(0), description="How often to check for new changes. A duration."
+        default=timedelta(seconds=10), gt=timedelta(0), description="How often to check for new changes."
     )
 
     def is_grouped(self, receiver: str) -> bool:

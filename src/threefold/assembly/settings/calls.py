@@ -37,16 +37,14 @@ Destinations = Annotated[tuple[Destination, ...], BeforeValidator(_as_list)]
 
 
 class Calls(Section):
-    """`threefold calls`: moving telephone calls to the second contact centre. Set either kamailio or webhook."""
+    """For [switching calls](docs/howto/switch-calls.md) to the second contact centre. Set `kamailio` or `webhook`."""
 
     kamailio: Url | None = Field(
         default=None,
-        description="The URL of Kamailio's JSON-RPC, such as http://10.0.0.5:5071/RPC. Give a URL that contains a "
-        "password by reference.",
+        description="The URL of Kamailio's JSON-RPC, such as `http://10.0.0.5:5071/RPC`. Give a URL with a password "
+        "as a reference.",
     )
-    token: Reference | None = Field(
-        default=None, description="The bearer token that Kamailio requires, by reference. Absent: none is sent."
-    )
+    token: Reference | None = Field(default=None, description="The bearer token that Kamailio requires.")
     group: int = Field(default=1, ge=0, description="The dispatcher's group (set id) that contains both centres.")
     main: Destinations = Field(
         default=(), description="The SIP address of the main centre as in the dispatcher's list, or a list of them."
@@ -54,11 +52,11 @@ class Calls(Section):
     second: Destinations = Field(default=(), description="The same for the second centre.")
     webhook: Url | None = Field(
         default=None,
-        description="For another telephone system: the URL that receives each switch as a POST with JSON. Give a URL "
-        "that contains a secret by reference.",
+        description="For another telephone system: the URL that receives each switch as a POST with JSON, or a "
+        "reference to it.",
     )
     secret: Reference | None = Field(
-        default=None, description="The key that signs the webhook's requests, by reference. Required with webhook."
+        default=None, description="The key that signs the webhook's requests. Required with `webhook`."
     )
     ca_file: Path | None = Field(
         default=None, description="A PEM file of certificates to trust, in addition to the system's."
@@ -67,7 +65,7 @@ class Calls(Section):
         default=timedelta(seconds=10),
         gt=timedelta(0),
         le=timedelta(minutes=5),
-        description="How long to wait for each answer of the telephone system. A duration.",
+        description="How long to wait for each answer of the telephone system.",
     )
     automatic: bool = Field(
         default=False, description="Whether `threefold plan serve` moves the calls when the primary site has failed."

@@ -11,21 +11,23 @@ from threefold.kernel.network.loopback import is_loopback
 
 
 class CatchUp(Section):
-    """The catch-up of replicas whose hosts have no keys."""
+    """With a token, `threefold protect` answers `threefold catch-up --server` for replicas that have no keys.
+
+    If the listener cannot start, the error is logged and the protection continues.
+    """
 
     token: Reference | None = Field(
-        default=None,
-        description="The secret that the replicas send, by reference; at least 16 characters. Absent: no listener.",
+        default=None, description="The secret that the replicas send; at least 16 characters. Absent: no listener."
     )
     listen: Listen = Field(
         default="127.0.0.1:8096",
-        description="The listener's address. Any but a loopback address needs tls_certificate or allow_http.",
+        description="The listener's address. Any but a loopback address needs `tls_certificate` or `allow_http`.",
     )
     tls_certificate: Path | None = Field(
         default=None, description="A PEM file with the server's certificate and its chain. Absent: plain HTTP."
     )
     tls_key: Path | None = Field(
-        default=None, description="A PEM file with the certificate's private key. Absent: it is in tls_certificate."
+        default=None, description="A PEM file with the certificate's private key. Absent: in `tls_certificate`."
     )
     allow_http: bool = Field(
         default=False, description="Allow plain HTTP from other machines. The token and the WAL are then unencrypted."

@@ -14,14 +14,9 @@ _MAX_AMOUNT: Final = 10**15  # keeps every product of amounts finite
 
 
 class Cost(Section):
-    """Assumptions for `threefold cost`: values that it cannot measure. Replace them with your own.
+    """Assumptions for [`threefold cost`](docs/reference/cost.md), in the currency of the price table."""
 
-    Amounts are in the currency of the price table.
-    """
-
-    prices: Path | None = Field(
-        default=None, description="Your own price table. Absent: the built-in one, which contains its date."
-    )
+    prices: Path | None = Field(default=None, description="Your own price table. Absent: the included one.")
     setup_hours: float = Field(default=16, ge=0, le=_MAX_AMOUNT, description="Hours of work to set up the protection.")
     hour_of_work: float = Field(default=60, ge=0, le=_MAX_AMOUNT, description="The cost of an hour of work.")
     years: float = Field(
@@ -43,14 +38,10 @@ class Cost(Section):
         default=500, ge=0, le=_MAX_AMOUNT, description="The cost of an hour without the application."
     )
     lost_change: float = Field(
-        default=5,
-        ge=0,
-        le=_MAX_AMOUNT,
-        description="The cost of losing one confirmed change, which only async durability can lose.",
+        default=5, ge=0, le=_MAX_AMOUNT, description="The cost of one confirmed change that `async` durability loses."
     )
     everything: float = Field(default=500000, ge=0, le=_MAX_AMOUNT, description="The cost of losing all data.")
     notice: Duration = Field(
         default=timedelta(minutes=10),
-        description="How long it takes until a person acts, where fail-over is not automatic or the standby is cold. A "
-        "duration.",
+        description="The time until a person acts, unless a warm standby takes over automatically.",
     )

@@ -12,7 +12,7 @@ from threefold.kernel import local_files
 
 
 class Crm(Section):
-    """The CRM that comes with Threefold (`threefold crm serve`). The protection does not depend on it."""
+    """The [included CRM](docs/howto/run-the-crm.md). The protection does not depend on it."""
 
     listen: Listen = Field(
         default="127.0.0.1:8080",
@@ -27,9 +27,7 @@ class Crm(Section):
         description="The connection string of the CRM's database, for the role that owns it. It may name several "
         "hosts: the one that takes writes is used."
     )
-    password: Reference | None = Field(
-        default=None, description="The role's password, by reference. Absent: libpq looks into ~/.pgpass."
-    )
+    password: Reference | None = Field(default=None, description="The role's password. Absent: ~/.pgpass.")
     share_database: bool = Field(
         default=False, description="Create the CRM's tables although its database has those of another application."
     )
@@ -38,14 +36,12 @@ class Crm(Section):
     )
     connections: int = Field(default=10, ge=2, le=200, description="The maximum number of connections to the database.")
     trust_proxy: bool = Field(
-        default=False,
-        description="Trust the headers of a proxy: X-Forwarded-For, for rate limits, and X-Forwarded-Host, where it "
-        "does not pass Host on.",
+        default=False, description="Trust the proxy's X-Forwarded-For, for rate limits, and its X-Forwarded-Host."
     )
     erasures: Path = Field(
         default=Path(local_files.ERASURES),
-        description="The file of the erasure ledger: ids of customers who were erased on request, with the times. "
-        "Without stores, keep it on another disk than the database; it is replayed after every recovery.",
+        description="The erasure ledger, which is applied again after every recovery. Without stores, keep it on "
+        "another disk than the database.",
     )
     webhooks_to_private: bool = Field(
         default=False,
@@ -54,11 +50,10 @@ class Crm(Section):
     )
     records_url: Address | None = Field(
         default=None,
-        description="The URL of `threefold records serve`, with which administrators take back a wrong change. "
-        "Absent: their page explains how to set it up.",
+        description="The URL of `threefold records serve`, with which administrators take back a wrong change.",
     )
-    records_token: Reference | None = Field(default=None, description="The token of [records], by reference.")
-    mail: CrmMail = CrmMail()
+    records_token: Reference | None = Field(default=None, description="The token of [records].")
+    mail: CrmMail = Field(default=CrmMail(), description="E-mail to and from customers.")
 
     @model_validator(mode="after")
     def _url_with_token(self) -> Crm:

@@ -17,10 +17,11 @@ Tls = Literal["starttls", "tls", "none"]
 
 
 class CrmMail(Section):
-    """E-mail to and from customers. Without smtp_server, messages wait on the page Outgoing mail."""
+    """The CRM's e-mail to and from customers."""
 
     address: Mailbox | None = Field(
-        default=None, description="The address that messages come from and that customers write to."
+        default=None,
+        description="The address that messages come from and that customers write to. Required with a mail server.",
     )
     name: str = Field(default="", max_length=100, description="The sender's name, such as the company's.")
     subaddress: bool = Field(
@@ -32,14 +33,16 @@ class CrmMail(Section):
         default=None, description="A PEM file of certificates to trust, in addition to the system's."
     )
     smtp_server: MailServerAddress | None = Field(
-        default=None, description="The server that sends, as HOST:PORT. Absent: no e-mail is sent."
+        default=None,
+        description="The server that sends, as HOST:PORT. Without it, messages wait on the page Outgoing mail.",
     )
     smtp_tls: Tls | None = Field(
         default=None,
-        description="starttls, tls (from the start) or none. Absent: tls for port 465, otherwise starttls.",
+        description="With `none`, a login is allowed only on this machine. Absent: `tls` for port 465, else "
+        "`starttls`.",
     )
     smtp_user: str | None = Field(default=None, description="The user at the SMTP server. Absent: no login.")
-    smtp_password: Reference | None = Field(default=None, description="The user's password, by reference.")
+    smtp_password: Reference | None = Field(default=None, description="The user's password.")
     daily_limit: int | None = Field(
         default=None,
         ge=1,
@@ -52,17 +55,16 @@ class CrmMail(Section):
         description="A folder that notes each message that the SMTP server took, until the database has recorded it.",
     )
     imap_server: MailServerAddress | None = Field(
-        default=None, description="The server of the mailbox, as HOST:PORT. Absent: no mailbox is read."
+        default=None, description="The server of the mailbox, as HOST:PORT. Absent: no mailbox."
     )
     imap_tls: Tls | None = Field(
-        default=None,
-        description="starttls, tls (from the start) or none. Absent: starttls for port 143, otherwise tls.",
+        default=None, description="`none` is allowed only on this machine. Absent: `starttls` for port 143, else `tls`."
     )
-    imap_user: str | None = Field(default=None, description="The user at the IMAP server. Absent: the address.")
-    imap_password: Reference | None = Field(default=None, description="The user's password, by reference.")
+    imap_user: str | None = Field(default=None, description="The user at the IMAP server. Absent: `address`.")
+    imap_password: Reference | None = Field(default=None, description="The user's password.")
     imap_folder: str = Field(default="INBOX", min_length=1, description="The folder that is read.")
     imap_interval: Duration = Field(
-        default=timedelta(seconds=30), gt=timedelta(0), description="How often the folder is read. A duration."
+        default=timedelta(seconds=30), gt=timedelta(0), description="How often the folder is read."
     )
     oauth: OAuth | None = Field(default=None, description="OAuth 2 instead of a password.")
 

@@ -39,29 +39,30 @@ def desk_url(typed: str) -> str:
 
 
 class Desk(Section):
-    """The emergency desk. `threefold desk connect` writes this section at the site, and `init --desk` at the desk."""
+    """The [emergency desk](docs/howto/emergency-desk.md).
 
-    key: Reference | None = Field(default=None, description="The key with which the site feeds, by reference.")
+    `threefold desk connect` writes this section at the site, and `threefold init --desk` at the desk.
+    """
+
+    key: Reference | None = Field(default=None, description="The key with which the site feeds.")
     url: Annotated[Address, AfterValidator(_as_origin)] | None = Field(
-        default=None, description="At the site: the desk's address. Absent: nothing is sent."
+        default=None, description="At the site: the desk's address. Without it, nothing is sent."
     )
     ca_file: Path | None = Field(
         default=None, description="At the site: a PEM file of certificates to trust, in addition to the system's."
     )
     database: str | None = Field(
-        default=None, description="At the site: the database of the queries. Absent: that of [crm] or [system] dsn."
+        default=None, description="At the site: the database of the queries. Absent: that of [crm], else of [system]."
     )
     customers: str | None = Field(
-        default=None, description="At the site: the query for the customers. Absent: that of the application's preset."
+        default=None,
+        description="At the site: [the query](docs/reference/desk.md) for the customers. Absent: the preset's.",
     )
     orders: str | None = Field(
-        default=None,
-        description='At the site: the query for the orders, or "" for none. Absent: that of the preset, if it has one.',
+        default=None, description='At the site: the query for the orders, or `""` for none. Absent: the preset\'s.'
     )
     every: Duration = Field(
-        default=timedelta(hours=1),
-        ge=timedelta(seconds=1),
-        description="At the site: how often the desk is fed. A duration.",
+        default=timedelta(hours=1), ge=timedelta(seconds=1), description="At the site: how often the desk is fed."
     )
     here: bool = Field(default=False, description="This system is the desk: its [crm] is fed by a site.")
     administrator: Mailbox | None = Field(
@@ -70,14 +71,15 @@ class Desk(Section):
     silence: Duration = Field(
         default=timedelta(minutes=3),
         ge=timedelta(seconds=1),
-        description="At the desk: how long the site may send no heartbeat before that is an alert. A duration.",
+        description="At the desk: how long the site may send no heartbeat before that is an alert.",
     )
     tls_certificate: Path | None = Field(
         default=None,
-        description="At the desk: a PEM file with its certificate and the chain. Absent: a proxy provides TLS.",
+        description="At the desk: a PEM file with its certificate and the chain. A renewal needs no restart. Absent: "
+        "a proxy provides TLS.",
     )
     tls_key: Path | None = Field(
-        default=None, description="At the desk: a PEM file with the private key. Absent: it is in tls_certificate."
+        default=None, description="At the desk: a PEM file with the private key. Absent: in `tls_certificate`."
     )
 
     @model_validator(mode="after")

@@ -30,7 +30,7 @@ def drill_interval(text: object) -> timedelta:
 
 
 class DrillPlan(Section):
-    """A named plan for `threefold drill run --plan NAME`. The one named "default" is used without --plan."""
+    """A plan for `threefold drill run --plan NAME`. Without that option, the plan named `default` is used."""
 
     name: Name = Field(description="The plan's name.")
     scenario: Label = Field(
@@ -38,13 +38,11 @@ class DrillPlan(Section):
         description="The disaster that the drill assumes, for the report.",
     )
     rto: Duration | None = Field(
-        default=None,
-        description="The longest acceptable recovery time. A duration. Absent: that of the CRM's plan, if it has one.",
+        default=None, description="The longest acceptable recovery time. Absent: that of the CRM's plan, if it has one."
     )
     rpo: Duration | None = Field(
         default=None,
-        description="The longest acceptable period of lost changes. A duration. Absent: that of the CRM's plan, "
-        "else 0s.",
+        description="The longest acceptable period of lost changes. Absent: that of the CRM's plan, else 0s.",
     )
     version: Label = Field(
         default="", description="The version of your recovery plan, for the report. Absent: that of the CRM's plan."
@@ -54,15 +52,15 @@ class DrillPlan(Section):
     )
     participants: dict[Label, Label] = Field(
         default={},
-        description='Who takes part, by role, such as { "Database" = "A. Meyer" }. Absent: the board of the CRM\'s '
+        description='Who takes part, by role, such as `{ "Database" = "A. Meyer" }`. Absent: the board of the CRM\'s '
         "plan.",
     )
     command: str | None = Field(
         default=None,
         min_length=1,
-        description="The application check: a shell command that logs in to the copy, reads and writes, and exits "
-        "with 0. It runs in the folder of the settings, and gets the copy in PGHOST, PGPORT, PGUSER, PGPASSWORD, "
-        "PGDATABASE and DATABASE_URL, and each set of files in THREEFOLD_DRILL_FILES_NAME.",
+        description="A shell command that checks the copy, and exits with 0 if it works. It runs in the folder of the "
+        "settings. It gets the copy in PGHOST, PGPORT, PGUSER, PGPASSWORD, PGDATABASE and DATABASE_URL, and each set "
+        "of files in THREEFOLD_DRILL_FILES_NAME.",
     )
     command_ports: tuple[Annotated[int, Field(ge=1, le=65535)], ...] = Field(
         default=(),
@@ -94,9 +92,7 @@ class DrillPlan(Section):
         "owner of the database.",
     )
     timeout: Duration = Field(
-        default=timedelta(minutes=5),
-        gt=timedelta(0),
-        description="The time limit of each application check. A duration.",
+        default=timedelta(minutes=5), gt=timedelta(0), description="The time limit of each application check."
     )
     owner: Label = Field(
         default="", description="Who has to resolve deviations. Absent: the first participant, else the operator."
@@ -111,18 +107,18 @@ class DrillPlan(Section):
 
 
 class Drill(Section):
-    """`threefold drill`: recoveries that prove the protection."""
+    """For [drills](docs/howto/run-a-drill.md), the recoveries that prove the protection."""
 
     every: Annotated[timedelta, BeforeValidator(drill_interval)] = Field(
         default=timedelta(days=182),
         gt=timedelta(0),
-        description="The time from a passed drill until the next one is due, by default 182d. A duration, or monthly, "
-        "quarterly, yearly.",
+        description="The time from a passed drill until the next one is due. You can also write `monthly`, "
+        "`quarterly` or `yearly`.",
     )
     next_due: date | None = Field(
         default=None,
-        description="The day on which the next drill is due, such as 2027-03-01. It applies until a drill passes on or "
-        "after that day. Absent: `every` after the last passed drill.",
+        description="The day on which the next drill is due, such as 2027-03-01. It applies until a drill passes on "
+        "or after that day.",
     )
     reports: Path = Field(
         default=Path(local_files.DRILLS),

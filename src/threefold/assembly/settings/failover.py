@@ -17,37 +17,35 @@ class Failover(Section):
 
     policy: Literal["automatic", "confirm", "manual"] = Field(
         default="confirm",
-        description="automatic: the recovery site takes over by itself. confirm: it proposes the switch, and a person "
-        "confirms with `threefold failover`. manual: it only reports what it sees.",
+        description="With `automatic`, the recovery site takes over by itself. With `confirm`, it waits for "
+        "`threefold failover`. With `manual`, it only reports.",
     )
     stall: Duration = Field(
         default=timedelta(seconds=30),
-        description="How long a primary may be unresponsive, while its host answers, before it is given up. A "
-        "duration.",
+        description="How long a primary may be unresponsive, while its host answers, before it is given up.",
     )
     process_gone: Duration = Field(
         default=timedelta(seconds=2),
-        description="How long a primary's host may refuse connections before the primary is given up. A duration.",
+        description="How long a primary's host may refuse connections before the primary is given up.",
     )
     site_gone: Duration = Field(
         default=timedelta(seconds=8),
-        description="How long a site may be unreachable for every observer before it is given up. A duration.",
+        description="How long a site may be unreachable for every observer before it is given up.",
     )
     overdue: Duration = Field(
         default=timedelta(seconds=60),
-        description="A switch that the recovery site's agent started by itself is abandoned when that agent has been "
-        "silent for this time and the primary serves again. A duration.",
+        description="An automatic switch is abandoned when the recovery site's agent has been silent for this time, "
+        "and the primary serves again.",
     )
     strict: bool = Field(
         default=True,
-        description="After a switch, commits wait until the new primary is protected by two of three stores. false: "
-        "they return immediately; a second disaster before the protection is back loses them.",
+        description="After a switch, commits wait for two stores. With false they return at once, and a second "
+        "disaster can lose the first ones.",
     )
     without_quorum: Literal["block", "spool"] = Field(
         default="block",
-        description="What happens while fewer than two stores answer. block: commits wait. spool: the stores record "
-        "RPO > 0, then commits are confirmed once they are on the DRaaS server's disk; a disaster during this time "
-        "loses them.",
+        description="While fewer than two stores answer, `block` lets commits wait. `spool` confirms them once they "
+        "are on the DRaaS server's disk, and a disaster in that time loses them.",
     )
     spool_dir: Path = Field(
         default=Path(local_files.SPOOL),

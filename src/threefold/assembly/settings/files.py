@@ -14,16 +14,16 @@ _BUCKET_KEYS = ("endpoint", "region", "access_key_id", "secret_access_key", "ca_
 
 
 class FileSet(Section):
-    """A folder or a file that is protected with the database."""
+    """A [set of files](docs/howto/protect-files.md) that is protected with the database."""
 
     name: Name = Field(
-        description="The set's name in commands, and of its folder after a recovery. Lower-case letters, digits, "
-        "hyphens."
+        description="The set's name in commands, and that of its folder after a recovery. Lower-case letters, digits "
+        "and hyphens."
     )
     path: str = Field(
         min_length=1,
         description="A folder, one file, or a bucket as s3://, gs:// or az://BUCKET/PREFIX. A link at this path is "
-        "followed.",
+        "followed; links below it are stored as links.",
     )
     exclude: tuple[str, ...] = Field(
         default=(),
@@ -42,29 +42,30 @@ class FileSet(Section):
     )
     references: str | None = Field(
         default=None,
-        description="A query for the files that rows refer to: `path`, relative to the set, and optionally `size` and "
-        "one of `md5`, `sha1`, `sha256`. A drill checks each of them.",
+        description="One SELECT of the files that rows refer to: the relative `path`, and optionally `size` and one "
+        "of `md5`, `sha1` and `sha256`, as hex, base64 or bytea. NULL is not compared. A drill checks each of these "
+        "files.",
     )
     wait: bool = Field(
         default=True,
-        description="Whether commits can wait for these files. false: the set is scanned, as it always is on a network "
-        "file system or in a bucket.",
+        description="Whether commits wait for these files. With false, the set is scanned, as it always is on a "
+        "network file system or in a bucket.",
     )
     scan: Duration = Field(
         default=timedelta(seconds=10),
         gt=timedelta(0),
-        description="The pause between two scans of a set that is scanned. A duration.",
+        description="The pause between two scans of a set that is scanned.",
     )
     standby: Annotated[str, BeforeValidator(clean)] = Field(
         default="threefold_files",
         pattern=r"^threefold_files(_[a-z0-9_]{1,40})?$",
-        description="The standby name of the agent for this set: threefold_files, or threefold_files_HOST where "
-        "several hosts have their own folders.",
+        description="The standby name of this set's files agent. Use `threefold_files_HOST` where several hosts have "
+        "their own folders.",
     )
     on_failover: Literal["copy", "shared", "stay"] = Field(
         default="copy",
-        description="copy: the standby keeps a copy. shared: both sites reach these files, as they do a bucket. stay: "
-        "their host belongs to neither site, and its agent follows the new primary.",
+        description="With `copy`, the standby keeps a copy. With `shared`, both sites reach these files. With `stay`, "
+        "their host belongs to neither site, and its files agent follows the new primary.",
     )
     recovery_path: Path | None = Field(
         default=None,

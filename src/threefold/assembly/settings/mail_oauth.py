@@ -21,21 +21,25 @@ def _is_token_url(url: str) -> str:
 
 
 class OAuth(Section):
-    """OAuth 2 for each user of the enclosing section that has no password."""
+    """[OAuth 2](docs/howto/connect-a-mail-provider.md) for each user of the enclosing section without a password."""
 
-    token_url: Annotated[Address, AfterValidator(_is_token_url)] = Field(description="The provider's token endpoint.")
+    token_url: Annotated[Address, AfterValidator(_is_token_url)] = Field(
+        description="The provider's token endpoint: HTTPS, except on this machine. `HTTPS_PROXY` applies."
+    )
     client_id: Label | None = Field(default=None, description="The application's ID at the provider.")
-    client_secret: Reference | None = Field(default=None, description="The application's secret, by reference.")
+    client_secret: Reference | None = Field(default=None, description="The application's secret.")
     refresh_token: Reference | None = Field(
-        default=None, description="A user's grant, by reference. Absent: the application logs in as itself."
+        default=None,
+        description="A user's grant. If the provider rotates it, the new one is kept only until a restart. Absent: "
+        "the application logs in as itself.",
     )
     service_account_key: Reference | None = Field(
-        default=None, description="The JSON key of a Google service account, by reference, instead of a client."
+        default=None, description="The JSON key of a Google service account, instead of a client."
     )
     scope: Label | None = Field(
         default=None,
-        description="Absent: Microsoft's for client credentials, Google's for a service account, and the granted one "
-        "for a refresh token.",
+        description="The scope to ask for. Without it, client credentials ask for Microsoft's, a service account for "
+        "Google's, and a refresh token keeps the granted one.",
     )
 
     @model_validator(mode="after")

@@ -12,18 +12,16 @@ from threefold.kernel import local_files
 
 
 class Records(Section):
-    """`threefold records`: taking back a wrong change."""
+    """For `threefold records`, which [takes back a wrong change](docs/howto/take-back-a-wrong-change.md)."""
 
     dsn: Dsn | None = Field(
         default=None,
-        description="The connection string of the application's database, for the role that writes the old values. "
-        "With the address of [system], it follows a fail-over. Absent: that of [system]; an undo then asks for "
-        "the application's login.",
+        description="The application's database, and the role that writes the old values. With the address of "
+        "[system], it follows a fail-over. If the role cannot write, an undo asks for the application's login. "
+        "Absent: that of [system]; that of [crm] for the CRM's database, or if [system] names `postgres`.",
     )
     password: Reference | None = Field(
-        default=None,
-        description="The role's password, by reference. Absent: that of [system] for the same role, otherwise libpq "
-        "looks into ~/.pgpass.",
+        default=None, description="The role's password. Absent: that of [system] for the same role, else ~/.pgpass."
     )
     work_dir: Path | None = Field(
         default=None,
@@ -35,18 +33,17 @@ class Records(Section):
         description="The audit file, which lists each applied undo and restore.",
     )
     lock_timeout: Duration = Field(
-        default=timedelta(seconds=5), description="How long to wait for a row that is locked. A duration."
+        default=timedelta(seconds=5), description="How long to wait for a row that is locked."
     )
     statement_timeout: Duration = Field(
-        default=timedelta(minutes=10), description="The time limit of one statement in the live database. A duration."
+        default=timedelta(minutes=10), description="The time limit of one statement in the live database."
     )
     listen: Listen | None = Field(
         default=None,
-        description="The loopback address on which `threefold records serve` listens. Absent: 127.0.0.1 with the port "
-        "of [crm] records_url, else 8090.",
+        description="The loopback address of `threefold records serve`. Absent: the port of `[crm] records_url`, else "
+        "8090.",
     )
     token: Reference | None = Field(
         default=None,
-        description="The token with which the CRM calls `threefold records serve`, by reference. Absent: [crm] "
-        "records_token; without both, only its own pages are served.",
+        description="The token of its API. Without one, only its own pages are served. Absent: `[crm] records_token`.",
     )

@@ -13,21 +13,24 @@ _MAX_LOCK_PERIOD = timedelta(days=3650)
 
 
 class Retention(Section):
-    """How long recovery points are kept. `threefold prune` deletes what no kept recovery point needs."""
+    """How long recovery points are kept. [`threefold prune`](docs/reference/prune.md) deletes all others."""
 
     pitr: Duration = Field(
         default=timedelta(days=7),
-        description="Every moment within this time before the newest snapshot can be recovered. For earlier ones, "
-        "see [system] log_between_copies. A duration.",
+        description="Every moment of this period before the newest snapshot can be recovered. For earlier moments, "
+        "see `[system] log_between_copies`.",
     )
     daily: int = Field(default=7, ge=0, description="For how many days the last snapshot of the day is kept.")
     weekly: int = Field(default=4, ge=0, description="For how many weeks the last snapshot of the week is kept.")
     monthly: int = Field(default=12, ge=0, description="For how many months the last snapshot of the month is kept.")
-    yearly: int = Field(default=0, ge=0, description="For how many years the last snapshot of the year is kept.")
+    yearly: int = Field(
+        default=0,
+        ge=0,
+        description="For how many years the last snapshot of the year is kept, always as a single moment.",
+    )
     grace: Duration = Field(
         default=timedelta(hours=24),
-        description="`threefold prune` marks objects that are not needed. A later run deletes them after at least "
-        "this time, if they are still not needed. A duration.",
+        description="The least time between the run that marks an object as not needed and the run that deletes it.",
     )
     repack_below: float = Field(
         default=0.5,
@@ -47,17 +50,17 @@ class Retention(Section):
 
 
 class Locks(Section):
-    """Retention locks: the stores refuse to delete objects that a recovery needs, even with Threefold's credentials."""
+    """[Retention locks](docs/howto/lock-the-copies.md): the stores refuse to delete what a recovery needs."""
 
     period: Duration = Field(
         default=timedelta(0),
-        description="How long the stores lock segments, packs, manifests, timelines and wrapped keys. The locks are "
-        "extended while the objects are needed. 0s: no locks. A duration of days, at most 3650d.",
+        description="How long the stores lock an object, at most 3650d. The locks are extended while the object is "
+        "needed. 0s: no locks.",
     )
     mode: Literal["compliance", "governance"] = Field(
         default="compliance",
-        description="The mode of S3 Object Lock. compliance: a lock cannot be removed early. governance: an account "
-        "with a special permission can remove it; never grant that permission to the access keys in this file.",
+        description="With `compliance`, no user can end a lock early. With `governance`, a special permission can. "
+        "Never grant it to the access keys in this file.",
     )
 
     @model_validator(mode="after")

@@ -28,7 +28,8 @@ def snapshot_rate(text: str) -> float | None:
     return rate
 
 
-def _validated(value: object) -> float | None:
+def rate_limit(value: object) -> float | None:
+    """Read a limit on the rate, in bytes a second; None for no limit. Raises ValueError."""
     try:
         return None if value is None else snapshot_rate(str(clean(value)))
     except BadInput as error:
@@ -48,7 +49,7 @@ def _replay_limit(value: object) -> timedelta | None:
     return limit
 
 
-def _memory_limit(value: object) -> int | None:
+def memory_limit(value: object) -> int | None:
     """Read the limit on a snapshot's memory, in bytes; None for "auto". Raises ValueError."""
     text = str(clean(value)).strip()
     if value is None or text.lower() == "auto":
@@ -63,24 +64,42 @@ def _memory_limit(value: object) -> int | None:
     return limit
 
 
-_MemoryLimit = Annotated[int | None, BeforeValidator(_memory_limit)]
-_Rate = Annotated[float | None, BeforeValidator(_validated)]
+_MemoryLimit = Annotated[int | None, BeforeValidator(memory_limit)]
+_Rate = Annotated[float | None, BeforeValidator(rate_limit)]
 _ReplayLimit = Annotated[timedelta | None, BeforeValidator(_replay_limit)]
 
 
 class Snapshot(Section):
-    """The limits of every snapshot, whichever process starts it, and the limit on the log between two of them."""
+    """The limits of every snapshot, whichever process starts it, and the limit on the log between two of them.
 
-    rate: _Rate = Field(default=None, description="The maximum rate to each store, such as 20MB/s. Absent: no limit.")
-    read_rate: _Rate = Field(default=None, description="The maximum rate from PostgreSQL. Absent: no limit.")
-    commits_first: bool = Field(default=True, description="Slow down while the uplink to the stores is full.")
+    `threefold snapshot --rate` and `--read-rate` override the rates, also with `unlimited`.
+    """
+
+    rate: _Rate = Field(
+        default=None,
+        description="The average rate to each store, such as `20MB/s`; at least 32kB/s. The uplink carries three "
+        "times that. Absent: no limit.",
+    )
+    read_rate: _Rate = Field(
+        default=None,
+        description="The same for reading from PostgreSQL, before compression. It spares the server's disk. Absent: "
+        "no limit.",
+    )
+    commits_first: bool = Field(
+        default=True,
+        description="Slow down while the uplink is full. This needs Linux. Set `rate` instead behind a proxy, and on "
+        "a link that drops packets instead of queueing them.",
+    )
     max_memory: _MemoryLimit = Field(
-        default=None, description="The most memory for a snapshot, such as 200MB. Absent: as the database requires."
+        default=None,
+        description="The most [memory](docs/reference/sizing.md#memory) that a snapshot uses, such as `200MB`; at "
+        "least 120MB. If the database needs more, the snapshot is refused with a value that fits. `auto` never "
+        "refuses. Absent: auto.",
     )
     max_replay: _ReplayLimit = Field(
         default=timedelta(minutes=5),
-        description="The DRaaS server takes a snapshot when the log since the last one would take longer to replay: a "
-        'duration, or "off".',
+        description="The DRaaS server [takes a snapshot](docs/reference/recovery-time.md) when the log since the last "
+        "one would take longer to replay: at least 1s, or `off`.",
     )
 
     @property

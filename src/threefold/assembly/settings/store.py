@@ -31,35 +31,41 @@ _ONLY_BUCKETS: Final = ("endpoint", "access_key_id", "secret_access_key", "ca_fi
 
 
 class Store(Section):
-    """One of the three replication storage servers."""
+    """One of the three [stores](docs/reference/stores.md). A fourth table is allowed during a replacement.
+
+    The objects are under `URL/NAME/`, with the `name` of [system]. Two stores with equal or nested prefixes in one
+    bucket are refused.
+    """
 
     name: Label = Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9-]{0,30}$", description="The name in messages, such as S1.")
     url: Annotated[str, AfterValidator(is_place), BeforeValidator(clean)] = Field(
-        description="s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or sftp://user@host:port/path. "
-        "A path that begins with /~/ is in the user's home folder."
+        description="`s3://`, `gs://` or `az://`, then the bucket and a prefix of letters, digits and `._-=`. Or "
+        "`sftp://user@host:port/path`, where a path that begins with `/~/` is in the user's home folder."
     )
     endpoint: Address | None = Field(
-        default=None, description="The URL of an S3-compatible server. Absent: the provider's own."
+        default=None,
+        description="An S3-compatible server, for path-style requests with signature version 4. Absent: the "
+        "provider's.",
     )
     access_key_id: Reference | None = Field(
         default=None,
-        description="By reference; for az the storage account. Absent: the provider's default credential chain "
-        "(instance role, environment).",
+        description="The access key; for Azure, the storage account. Absent: [the "
+        "environment's](docs/reference/stores.md#credentials-environment-variables-proxies).",
     )
     secret_access_key: Reference | None = Field(
-        default=None, description="By reference; for az the account key, for gs the service account's JSON."
+        default=None, description="Its secret; for Azure, the account key; for Google, the service account's JSON."
     )
     host_key: Label = Field(
         default="",
-        description="Required for sftp: the fingerprint of the server's host key, SHA256:... Separate several by "
-        "commas. A server with another key is refused.",
+        description="Required for SFTP: the fingerprint of the server's host key, which begins with `SHA256:`. "
+        "Separate several by commas.",
     )
-    private_key: Reference | None = Field(default=None, description="For sftp, by reference: the user's SSH key.")
+    private_key: Reference | None = Field(default=None, description="For SFTP: the user's SSH key.")
     key_passphrase: Reference | None = Field(
-        default=None, description="For sftp, by reference: the passphrase of an encrypted private_key."
+        default=None, description="For SFTP: the passphrase of an encrypted `private_key`."
     )
     password: Reference | None = Field(
-        default=None, description="For sftp, by reference: the user's password, instead of private_key."
+        default=None, description="For SFTP: the user's password, instead of `private_key`."
     )
     ca_file: Path | None = Field(
         default=None, description="A PEM file of certificates to trust for this endpoint, in addition to the system's."
@@ -68,27 +74,24 @@ class Store(Section):
         default=False, description="Allow plain HTTP to another machine. It is always allowed to this one."
     )
     replaces: Label | None = Field(
-        default=None,
-        description="The name of the store that this one replaces. `threefold protect` copies the data to it, then "
-        "uses it instead. Absent: this store is one of the three.",
+        default=None, description="The name of the store that this one [replaces](docs/howto/replace-a-store.md)."
     )
     provider: Label = Field(
-        default="",
-        description="The provider's name. Three stores of one provider and one region share a failure domain.",
+        default="", description="The provider's name. One provider and region for all three stores cause a warning."
     )
     region: Label = Field(
-        default="", description="The store's region; for S3 also the region that requests are signed for."
+        default="", description="The store's region, for which S3 requests are signed. AWS requires it."
     )
     folder: Path | None = Field(default=None, description="The folder that `threefold up` serves as this store.")
     at_site: bool | None = Field(
         default=None,
-        description="Whether this store is at the primary's site, and would be lost with it. Absent: true for a store "
-        "that `threefold up` serves, and for a private address unless all stores have one.",
+        description="Whether this store would be lost with the primary's site. Absent: [by its "
+        "address](docs/reference/stores.md#stores-at-the-site).",
     )
     lock: bool = Field(
         default=True,
-        description="Whether [locks] applies to this store. Set false where the store cannot lock single objects. "
-        "It never applies to sftp.",
+        description="Whether [locks] applies to this store. Set false where the store cannot lock single objects. It "
+        "never applies to SFTP.",
     )
 
     @property

@@ -18,17 +18,17 @@ class WebServer(Section):
 
     listen: Listen
     public_url: Address | None = Field(
-        default=None, description="The URL that browsers open, without a path. Absent: the address of `listen`."
+        default=None, description="The URL that browsers open, without a path. Absent: `listen`."
     )
     tls_certificate: Path | None = Field(
         default=None, description="A PEM file with the server's certificate and its chain. Absent: plain HTTP."
     )
     tls_key: Path | None = Field(
-        default=None, description="A PEM file with the certificate's private key. Absent: it is in tls_certificate."
+        default=None, description="A PEM file with the certificate's private key. Absent: in `tls_certificate`."
     )
     behind_proxy: bool = Field(
         default=False,
-        description="A proxy provides TLS at public_url, so `listen` may be any address that only the proxy reaches.",
+        description="A proxy provides TLS at `public_url`, so `listen` may be any address that only the proxy reaches.",
     )
 
     @model_validator(mode="after")
@@ -51,12 +51,15 @@ class WebServer(Section):
 
 
 class Plan(WebServer):
-    """`threefold plan serve`: the plan and the incidents at the second site. `threefold up` runs it if this exists."""
+    """For `threefold plan serve`, which shows the disaster plan and the incidents at the second site.
+
+    With this section, `threefold up` runs it.
+    """
 
     listen: Listen = Field(
         default="127.0.0.1:8095",
         description="The address on which `threefold plan serve` listens. Any but a loopback address needs "
-        "tls_certificate, or behind_proxy.",
+        "`tls_certificate`, or `behind_proxy`.",
     )
 
     def url_for_users_of(self, crm: Crm) -> str:
@@ -82,15 +85,18 @@ PlanIfValid = Annotated[Plan | None, WrapValidator(_none_if_invalid)]
 
 
 class Console(WebServer):
-    """`threefold console`."""
+    """For [`threefold console`](docs/reference/console.md).
+
+    With `--all`, variables such as `THREEFOLD_CONSOLE__LISTEN` set these keys.
+    """
 
     listen: Listen = Field(
         default="127.0.0.1:8085",
-        description="The address on which the console listens. Any but a loopback address needs public_url, and "
-        "tls_certificate or behind_proxy.",
+        description="The address on which the console listens. Any but a loopback address needs `public_url`, and "
+        "`tls_certificate` or `behind_proxy`.",
     )
     folder: Path | None = Field(
         default=None,
-        description="The folder for the links, the jobs and the copies. Absent: `console` beside the settings; for "
-        "settings below /etc, a folder in /var/lib/threefold.",
+        description="The folder for the links, the jobs and the copies. Absent: `console`; for settings below /etc, a "
+        "folder in /var/lib/threefold.",
     )

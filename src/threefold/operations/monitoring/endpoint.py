@@ -32,7 +32,7 @@ _RETRY_S: Final = 10.0
 _REQUEST_TIMEOUT_S: Final = 10.0
 _MAX_CONNECTIONS: Final = 64
 
-BUILD = Metric("threefold_build_info", "Always 1. The labels name the process and its version.")
+BUILD = Metric("threefold_build_info", "Always 1, with the labels `process` and `version`.")
 READY = Metric("threefold_ready", "1 if /readyz answers with status 200.")
 
 

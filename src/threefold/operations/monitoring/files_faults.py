@@ -46,11 +46,17 @@ _ENDED: Final[dict[str, str]] = {
     FilesProblemKind.FAILING: "the agent stores them again",
 }
 
-AGENT_UP = Metric("threefold_files_agent_up", "1 if the files agent is connected to the primary.")
-PROTECTED = Metric("threefold_files_protected", "1 only if each file of a confirmed commit is on two stores.")
-RPO = Metric("threefold_files_rpo_seconds", "The changes of how much time a disaster would lose of the set.")
-PENDING = Metric("threefold_files_pending_bytes", "Size of the files that commits do not wait for, until stored.")
-FAULT = Metric("threefold_files_fault", "1 if the set has a fault of this kind.")
+AGENT_UP = Metric(
+    "threefold_files_agent_up", "Leader only, by `standby`: 1 if the files agent is connected to the primary."
+)
+PROTECTED = Metric(
+    "threefold_files_protected", "Leader only, by `set`: 1 only if each file of a confirmed commit is on two stores."
+)
+RPO = Metric("threefold_files_rpo_seconds", "Leader only, by `set`: the period whose changes a disaster would lose.")
+PENDING = Metric("threefold_files_pending_bytes", "Leader only, by `set`: size of the files that are not stored yet.")
+FAULT = Metric(
+    "threefold_files_fault", f"Leader only, by `set` and `kind`: 1 for a fault. The kinds: {', '.join(_ENDED)}."
+)
 
 
 class FilesFaults:

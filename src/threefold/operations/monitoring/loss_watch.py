@@ -20,7 +20,10 @@ from threefold.storage.quorum.history import EarlierPart
 
 UNDECIDED: Final = Metric("threefold_losses_undecided", "Changes of the primary that lost commits, or may have.")
 TRANSACTIONS: Final = Metric("threefold_lost_transactions", "Transactions of the undecided losses.")
-INFO: Final = Metric("threefold_loss_info", "1 for each undecided loss; the labels describe it.")
+INFO: Final = Metric(
+    "threefold_loss_info",
+    "1 for each undecided loss, with the labels `loss`, `transactions`, `period`, `tables` and `remedy`.",
+)
 
 _POLL_S: Final = 1.0  # of the leader's status in memory
 _READ_INTERVAL_S: Final = 10.0

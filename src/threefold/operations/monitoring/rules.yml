@@ -272,7 +272,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.system }}: {{ $labels.id }}'
+          summary: '{{ $labels.system }}: the leader has the finding {{ $labels.id }}'
           description: 'For the cause and the remedy, run: threefold status'
 
       - alert: ThreefoldStorageLow

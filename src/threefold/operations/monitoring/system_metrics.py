@@ -14,40 +14,73 @@ from threefold.operations.monitoring.slow_facts import SlowFacts
 from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.operations.recovery_time.outlook import StoredFiles, outlook_of, snapshots_of
 
-_TASKS = {"snapshot": "snapshot", "scrub": "scrub", "drill": "passed drill or `threefold recover --start`"}
+_TASKS = {"snapshot": "snapshot", "scrub": "complete scrub", "drill": "passed drill or `threefold recover --start`"}
 
-PROTECTED = Metric("threefold_protected", "1 only if each confirmed commit was measured to be on two stores.")
-STATE = Metric("threefold_protection_state", "1 for the current state of the protection, 0 for the others.")
+PROTECTED = Metric(
+    "threefold_protected",
+    "1 only if each confirmed commit was measured to be on two stores, whatever the files and earlier losses. It is"
+    " never 1 with async durability.",
+)
+STATE = Metric(
+    "threefold_protection_state", "By `state`: 1 for the current state of `threefold status`, 0 for the others."
+)
 FINDING = Metric(
-    "threefold_finding", "1 for each finding that `threefold status` gives as a reason, by id and severity."
+    "threefold_finding", "1 for each finding that `threefold status` gives as a reason, by `id` and `severity`."
 )
 NOBODY_CAN_SAVE = Metric("threefold_nobody_can_save", "1 if it was measured that no commit returns.")
 GOES_ON = Metric("threefold_guard_standing_in", "1 while the guard confirms commits without the stores.")
 UNPROTECTED = Metric("threefold_unprotected_seconds_total", "Time in the states unprotected and unknown.", "counter")
 UNPROTECTED_FOR = Metric("threefold_unprotected_for_seconds", "How long the state has been unprotected or unknown.")
 LEADER = Metric("threefold_leader", "1 if this process is the leading DRaaS server.")
-COMMIT_WAIT = Metric("threefold_commit_wait_seconds", "Time from receiving WAL until two stores have it.", "histogram")
-UNSETTLED_AGE = Metric("threefold_unsettled_age_seconds", "Age of the oldest received WAL that two stores lack.")
-LINE_BACKLOG = Metric("threefold_line_backlog_bytes", "What has to cross a full line until two stores have all WAL.")
-LINE_RATE = Metric("threefold_line_bytes_per_second", "Rate of the line to the stores, if it was busy within an hour.")
-LINE_NEED = Metric("threefold_line_needed_bytes_per_second", "Rate that all copies of the WAL need on average.")
-STORE_UP = Metric("threefold_store_up", "1 if the store accepts the leader's writes and counts for commits.")
-STORE_BEHIND = Metric("threefold_store_behind_bytes", "Size of this epoch's log objects that the store lacks.")
-STORE_WRITE = Metric("threefold_store_write_seconds", "Duration of successful writes up to 256 KiB.", "histogram")
-STORE_ERRORS = Metric("threefold_store_errors_total", "Requests of this process that failed.", "counter")
+COMMIT_WAIT = Metric(
+    "threefold_commit_wait_seconds",
+    "Leader only: time from receiving WAL until two stores have it. Commits that arrive together count once.",
+    "histogram",
+)
+UNSETTLED_AGE = Metric(
+    "threefold_unsettled_age_seconds", "Leader only: age of the oldest received WAL that two stores lack."
+)
+LINE_BACKLOG = Metric(
+    "threefold_line_backlog_bytes", "Leader only: what has to cross a full line until two stores have all WAL."
+)
+LINE_RATE = Metric(
+    "threefold_line_bytes_per_second",
+    "Leader only: rate of the line to the stores, if it was busy within the last hour.",
+)
+LINE_NEED = Metric(
+    "threefold_line_needed_bytes_per_second",
+    "Leader only: rate that all copies of the WAL need on average, if it is known.",
+)
+STORE_UP = Metric("threefold_store_up", "By `store`: 1 if it accepts the leader's writes and counts for commits.")
+STORE_BEHIND = Metric(
+    "threefold_store_behind_bytes", "Leader only, by `store`: size of this epoch's log objects that it lacks."
+)
+STORE_WRITE = Metric(
+    "threefold_store_write_seconds",
+    "Leader only, by `store`: duration of successful writes of up to 256 KiB.",
+    "histogram",
+)
+STORE_ERRORS = Metric("threefold_store_errors_total", "Leader only, by `store`: requests that failed.", "counter")
 SLOT = Metric("threefold_slot_retained_bytes", "WAL that the primary keeps for the replication slot.")
-OLDEST = Metric("threefold_oldest_recoverable_timestamp_seconds", "Unix time of the oldest snapshot.")
-RECOVERY = Metric("threefold_recovery_estimate_seconds", "Estimated time of a recovery from the stores.")
+OLDEST = Metric(
+    "threefold_oldest_recoverable_timestamp_seconds", "Unix time of the oldest snapshot, which can be a single moment."
+)
+RECOVERY = Metric("threefold_recovery_estimate_seconds", "Leader only: estimated time of a recovery from the stores.")
 AGES = {
     task: Metric(f"threefold_{task}_age_seconds", f"Age of the newest {what}; +Inf: none.")
     for task, what in _TASKS.items()
 }
-MAX_AGES = {task: Metric(f"threefold_{task}_max_age_seconds", f"[alerts] max_{task}_age.") for task in _TASKS}
+MAX_AGES = {
+    task: Metric(f"threefold_{task}_max_age_seconds", f"The age at which a {task} is overdue; 0: never.")
+    for task in _TASKS
+}
 DRILL_FAILED = Metric("threefold_drill_failed", "1 if a drill has failed, and none has passed since.")
-UPGRADE_AGE = Metric("threefold_upgrade_age_seconds", "How long an upgrade of PostgreSQL has paused fail-over.")
-UPGRADE_MAX_AGE = Metric("threefold_upgrade_max_age_seconds", "[alerts] max_upgrade_age.")
+UPGRADE_AGE = Metric(
+    "threefold_upgrade_age_seconds", "How long an upgrade of PostgreSQL has paused fail-over; 0 without an upgrade."
+)
+UPGRADE_MAX_AGE = Metric("threefold_upgrade_max_age_seconds", "The setting `[alerts] max_upgrade_age`; 0: no limit.")
 FAILING_CHANNELS = Metric("threefold_alert_receivers_failing", "Receivers that do not accept a message about a fault.")
-STANDBY_READY = Metric("threefold_standby_ready", "1 if the site's standby can take over, or the site is active.")
+STANDBY_READY = Metric("threefold_standby_ready", "By `site`: 1 if its standby can take over, or the site is active.")
 
 
 def of_condition(condition: Condition) -> Iterator[Sample]:

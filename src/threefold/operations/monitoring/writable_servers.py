@@ -14,7 +14,10 @@ from threefold.kernel.output.metrics import Metric, Sample
 from threefold.postgres.host_choice import HostState, Role, conflict, writable
 from threefold.postgres.hosts import SURVEY_S, HostWatch, has_several
 
-WRITABLE: Final = Metric("threefold_writable_servers", "Servers of the dsn that answer and accept writes.")
+WRITABLE: Final = Metric(
+    "threefold_writable_servers",
+    "Leader only: the servers of `dsn` that accept writes, which the label `servers` names.",
+)
 _FAULT: Final = "writable-servers"
 _INTERVAL_S: Final = 5.0
 

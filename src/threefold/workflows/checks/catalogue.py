@@ -1,4 +1,4 @@
-"""The list of all checks, with how often each runs. docs/reference/checks.md describes their findings.
+"""The list of all checks, with how often each runs. finding_kinds.py describes their findings.
 
 The path of a commit, the files agents and the standby need no entry: the leader observes them all the time
 (operations/monitoring/system_monitor.py), and their findings have the same type.

@@ -17,7 +17,7 @@ KEY: Final = "beacons/checks"
 _BODY: Final = b"Threefold tests that this object cannot be created again.\n"
 _TIMEOUT_S: Final = 10.0
 _ATTEMPTS: Final = 3  # the first one creates an absent object, and the store may be emptied before the second
-_REMEDY: Final = (
+REMEDY: Final = (
     "undo the change at that store, such as versioning on Ceph or a new proxy, or replace the store "
     "(docs/howto/replace-a-store.md)"
 )
@@ -44,4 +44,4 @@ def _finding(store: str, answer: CreateResult | Unknown) -> Finding:
         return Finding(name, Severity.OK, f"store {store} refuses a second create of an object")
     cause = f"store {store} overwrites an object instead of refusing its second create"
     consequence = "an old DRaaS server cannot be fenced, so a take-over can lose confirmed commits"
-    return Finding(name, Severity.CRITICAL, cause, _REMEDY, consequence)
+    return Finding(name, Severity.CRITICAL, cause, REMEDY, consequence)

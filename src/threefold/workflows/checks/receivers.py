@@ -16,12 +16,12 @@ from threefold.workflows.checks.context import Context
 _CONSEQUENCE: Final = "this receiver would not learn of a fault"
 _HEARTBEAT_DELAYS: Final = 3  # times [alerts] delay: one failed call counts until the next
 _RETRY_S: Final = 3.0
-_REMEDY: Final = "run `threefold alerts test`; `threefold alerts set` changes the receiver"
+REMEDY: Final = "run `threefold alerts test`; `threefold alerts set` changes the receiver"
 
 
 async def check_delivery(context: Context) -> list[Finding]:
     """Return a finding for each receiver whose secrets cannot be read, or that has not accepted the last alert."""
-    failures = {name: (reason, _REMEDY) for name, reason in context.delivery_failures().items()}
+    failures = {name: (reason, REMEDY) for name, reason in context.delivery_failures().items()}
     failures |= {name: (error.message, error.hint) for name, error in unreadable_secrets(context.settings).items()}
     found = {name: _finding(UNDELIVERED, name, reason, remedy) for name, (reason, remedy) in failures.items()}
     delay_s = _HEARTBEAT_DELAYS * context.settings.alerts.delay.total_seconds()
@@ -34,7 +34,7 @@ async def check_connections(context: Context) -> list[Finding]:
     tests = {name: test for name, test in connection_tests(context.settings).items() if name not in reported}
     answers = await asyncio.gather(*(lasting_failure(test, context) for test in tests.values()))
     reasons = dict(zip(tests, answers, strict=True))
-    return [_finding(UNREACHABLE, name, reason, _REMEDY) for name, reason in reasons.items() if reason]
+    return [_finding(UNREACHABLE, name, reason, REMEDY) for name, reason in reasons.items() if reason]
 
 
 async def lasting_failure(test: Callable[[], None], context: Context) -> str:
@@ -49,7 +49,7 @@ async def lasting_failure(test: Callable[[], None], context: Context) -> str:
 def _finding(kind: str, receiver: str, reason: str, remedy: str) -> Finding:
     if receiver == "heartbeat":
         cause, consequence = f"cannot call the heartbeat ({reason})", "its receiver cannot tell a disaster from this"
-        remedy = "check its monitor; `threefold alerts set` changes its URL" if remedy == _REMEDY else remedy
+        remedy = "check its monitor; `threefold alerts set` changes its URL" if remedy == REMEDY else remedy
     else:
         cause, consequence = f"cannot send alerts to {receiver} ({reason})", _CONSEQUENCE
     return Finding(f"{kind}/{receiver}", Severity.WARNING, cause, remedy, consequence, subject="alerts")

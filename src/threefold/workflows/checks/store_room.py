@@ -18,7 +18,7 @@ from threefold.storage.stores.store import ObjectStore, reported_room
 
 KIND: Final = "store-room"
 _CONSEQUENCE: Final = "while two stores are full, no commit can be protected"
-_REMEDY: Final = "free room on its disk or enlarge it, or shorten [retention] and run `threefold prune`"
+REMEDY: Final = "free room on its disk or enlarge it, or shorten [retention] and run `threefold prune`"
 
 
 async def check_stores(stores: Mapping[str, ObjectStore], *, may_ask: bool) -> list[Finding]:
@@ -38,5 +38,5 @@ def room_finding(store: str, room: Room) -> Finding:
         cause = f"store {store} has only {size(room.free)} free"
         if room.used:
             cause += f", and holds {size(room.used)}"
-        return Finding(name, Severity.WARNING, cause, _REMEDY, _CONSEQUENCE)
-    return Finding(name, Severity.WARNING, f"store {store} {Phrase.STORE_FULL}", _REMEDY, TAKES_NO_REPORTS)
+        return Finding(name, Severity.WARNING, cause, REMEDY, _CONSEQUENCE)
+    return Finding(name, Severity.WARNING, f"store {store} {Phrase.STORE_FULL}", REMEDY, TAKES_NO_REPORTS)
