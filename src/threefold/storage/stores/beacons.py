@@ -1,8 +1,8 @@
 """Beacons: small objects that a process overwrites in every store, and that other processes read.
 
-They show that a process is alive, or keep its counts. No safety decision uses them (invariant 2). A reader ignores
-damaged copies, and takes the newest of the others. A store that does not answer in time is not a store without the
-beacon (invariant 7).
+They show which processes are alive, which formats may be written, and whether an upgrade is under way. They never
+decide where the log ends (invariant 2). A reader ignores damaged copies, and takes the newest of the others. A store
+that does not answer in time is not a store without the beacon (invariant 7).
 """
 
 from __future__ import annotations
