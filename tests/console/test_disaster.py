@@ -24,7 +24,7 @@ from tests.support.sites.protect_process import HANG_S, MASTER, PASSPHRASE, Site
 from tests.support.undo.server import result_of
 from tests.support.waiting import until
 from threefold.console.copies import Copy
-from threefold.engine.recover.folder.destination import read_marker
+from threefold.engine.recover.folder.marker import read_marker
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.postgres.server.process import Server
@@ -109,7 +109,7 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
 
         async with _console(here, config) as running:
             await running.ended(job := await running.start("recover"))
-            assert read_marker(config.parent / "console/copies/crm" / Path(job).name / "data")["isolated"]
+            assert read_marker(config.parent / "console/copies/crm" / Path(job).name / "data").isolated
             await _until_offered(running)
             form = (await running.get(f"/actions/{ACTION}")).hidden_fields
             assert (await request(running.url(f"/actions/{ACTION}"), form | {"name": "other"})).status == 422
@@ -173,7 +173,7 @@ async def test_an_interrupted_recovery_continues_and_keeps_a_database_in_use() -
             await _until_offered(running)
             await _kill_when(running, await running.start(ACTION), config, lambda: server.pid)
             assert server.pid is None
-            assert read_marker(server.data_dir)["finished"] is False
+            assert read_marker(server.data_dir).is_unfinished
 
             job = await running.start(ACTION)
             await until(lambda: server.pid, "the server", HANG_S)

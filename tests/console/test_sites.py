@@ -23,7 +23,7 @@ from threefold.engine.failover.deficiency import Deficiency
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.failover.switching.switch_request import SwitchRequest
 from threefold.engine.health.protection import Assessment, Protection
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.workflows.disaster.switch_host import why_not_here
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.supervisor.lost_primary import FolderContents, check_primary_folder, wants_recovery
 

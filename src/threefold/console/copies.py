@@ -15,7 +15,8 @@ from threefold.console.jobs.record import ID
 from threefold.console.visit import Visit
 from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.files.file_sets import FilesRequest
-from threefold.engine.recover.folder.destination import read_marker, refuse_running
+from threefold.engine.recover.folder.destination import refuse_running
+from threefold.engine.recover.folder.marker import Marker, read_marker
 from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.postgres.binaries import find_binaries, major_of
@@ -44,12 +45,12 @@ class Copy:
         return FilesRequest(self.data).folder
 
     @property
-    def marker(self) -> dict[str, str]:
-        return read_marker(self.data) or {}
+    def marker(self) -> Marker:
+        return read_marker(self.data)
 
     @property
     def port(self) -> int:
-        return int(effective(self.data).get("port") or 0) if self.marker.get("finished") else 0
+        return int(effective(self.data).get("port") or 0) if self.marker.finished else 0
 
     @property
     def runs(self) -> bool:
@@ -81,7 +82,7 @@ def copies_of(visit: Visit) -> list[Copy]:
     """Those whose job has ended, the newest first."""
     running = {job.id for job in visit.console.jobs.running(visit.system_name)}
     found = [Copy(each) for each in _folder(visit).glob("*") if ID.fullmatch(each.name) and each.name not in running]
-    return sorted(found, key=lambda each: each.marker.get("finished_at", ""), reverse=True)
+    return sorted(found, key=lambda each: each.marker.finished_at, reverse=True)
 
 
 def find_copy(visit: Visit, job_id: str) -> Copy:

@@ -14,7 +14,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from threefold.engine.recover.folder.destination import MARKER, read_marker
+from threefold.engine.recover.folder.marker import MARKER_DRAFT, read_marker
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import major_of
 from threefold.setup.home import Home
@@ -33,13 +33,11 @@ class FolderContents(Enum):
 def check_primary_folder(folder: Path) -> FolderContents:
     """Check the folder. Raises Refused for other contents, which must not be used or overwritten; BadInput."""
     try:
-        marker = read_marker(folder)
-        if marker is not None and marker.get("finished") is False:
+        if read_marker(folder).is_unfinished:
             return FolderContents.UNFINISHED
         if major_of(folder) is not None:
             return FolderContents.DATABASE
-        # A recovery that was killed while it wrote its first marker leaves only the draft of the marker.
-        if folder.is_dir() and all(each.name == f"{MARKER}.new" for each in folder.iterdir()):
+        if folder.is_dir() and all(each.name == MARKER_DRAFT for each in folder.iterdir()):
             return FolderContents.NOTHING
         if not folder.is_symlink() and not folder.exists():
             return FolderContents.NOTHING

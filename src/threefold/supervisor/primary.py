@@ -20,7 +20,8 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.engine.health.commit_rules import wanted_standby_names
-from threefold.engine.recover.folder.destination import MARKER, disk_errors
+from threefold.engine.recover.folder.marker import MARKER_DRAFT
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.folders import sync_folder
@@ -156,7 +157,7 @@ class LocalPrimary:
         finally:
             server.kill()  # does nothing if it has stopped
         with disk_errors(place):
-            (place / f"{MARKER}.new").unlink(missing_ok=True)  # the only file that `check_primary_folder` accepts there
+            (place / MARKER_DRAFT).unlink(missing_ok=True)  # the only file that `check_primary_folder` accepts there
             draft.rename(place)
             sync_folder(place.parent)
 

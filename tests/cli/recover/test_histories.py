@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import signal
@@ -16,7 +15,7 @@ import pytest
 from tests.support import forked
 from tests.support.sites.diverged import FILES, diverged, stop_protection
 from tests.support.sites.protect_process import Site, until
-from threefold.engine.recover.folder.destination import MARKER, read_marker
+from threefold.engine.recover.folder.marker import editing_marker
 
 _KEEP_NOTHING = '[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n'
 
@@ -88,7 +87,8 @@ async def test_the_question_targets_and_decisions() -> None:
         assert not into.exists()
         code, screen = await _on_terminal(here, into, b"\n7\n1\n")
         assert (code, screen.count("Type 1 or 2")) == (0, 3), screen
-        (into / MARKER).write_text(json.dumps(read_marker(into) | {"finished": False}))  # as an interruption leaves it
+        with editing_marker(into) as marker:
+            marker.finished = False  # as an interruption leaves it
         assert "not all files" in (await here.refused("recover", "--into", into, "--isolated"))["error"]
         shutil.rmtree(here.home / "asked.files")  # it was in the way, so only the files remain
         assert (await here.refused("recover", "--into", into, "--history", "2"))["exit_code"] == 3

@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.failover.samples import switch_until
 from threefold.engine.failover.switching.copy_id import is_promoted_copy, mark_copy, require_current
-from threefold.engine.recover.folder.destination import MARKER
-from threefold.engine.standby.folder import update_marker
+from threefold.engine.recover.folder.marker import MARKER
+from threefold.engine.standby.folder import editing_standby
 from threefold.kernel.errors import Refused, Unavailable
 
 
@@ -24,7 +24,8 @@ def test_a_folder_keeps_its_id_for_one_switch(tmp_path: Path) -> None:
 
 def test_only_the_folder_that_the_switch_names_is_its_copy(tmp_path: Path) -> None:
     earlier = switch_until("promoting")
-    update_marker(tmp_path)
+    with editing_standby(tmp_path) as marker:
+        marker.adapted = True
     assert not is_promoted_copy(tmp_path, earlier)
     step = replace(earlier.last, facts={"copy_id": mark_copy(tmp_path, earlier, "a")})
     switch = replace(earlier, steps=(*earlier.steps[:-1], step))

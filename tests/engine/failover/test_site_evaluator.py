@@ -7,7 +7,7 @@ from threefold.engine.failover.detection.diagnosis import Diagnosis, DiagnosisKi
 from threefold.engine.failover.policy import Action, StandbyReadiness
 from threefold.engine.failover.site_evaluator import SiteEvaluator
 from threefold.engine.failover.switching.steps import Switches
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.engine.standby.machine_fit import OPEN_ANYWAY
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.report import discard_event

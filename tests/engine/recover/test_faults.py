@@ -14,7 +14,7 @@ import pytest
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.postgres.cluster import small_disk
 from tests.support.sites.protect_process import NAMES, Site, commit_clients, site
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.storage.stores.opening import StoreConfig
 
 MB = 2**20

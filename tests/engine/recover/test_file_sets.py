@@ -24,7 +24,7 @@ from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.eject.readme import _files_section
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.engine.recover.files.set_restore import recover_files
-from threefold.engine.recover.folder.destination import MARKER, Destination
+from threefold.engine.recover.folder.marker import MARKER, editing_marker
 from threefold.engine.recover.plan.targets import Immediate, Latest
 from threefold.engine.recover.reuse.outdated import has_gone_on
 from threefold.engine.recover.verification.findings import (
@@ -142,7 +142,8 @@ async def test_reuse_leaves_files_that_are_newer_than_the_database(written: Writ
     live, newer = tmp_path / "live", {"a": b"edited", "c": b"uploaded"}
     write_files(live, newer)
     finished = datetime.fromtimestamp((live / "a").stat().st_ctime - 1, UTC)
-    Destination(tmp_path / "data", {}).amend_marker(finished_at=finished.isoformat())
+    with editing_marker(tmp_path / "data") as marker:
+        marker.finished_at = finished.isoformat()
     docs = (await _recover(written, tmp_path, production=True, reuse=Reuse({"docs": []}, tmp_path)))["docs"]
     assert {name: (live / name).read_bytes() for name in "abc"} == newer | {"b": b"second"}
     assert not docs.complete

@@ -24,7 +24,7 @@ from threefold.engine.files.restoring.hold import Hold, check_hold, restored_to,
 from threefold.engine.recover.files import set_restore
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.set_restore import recover_files
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.choice import Moment

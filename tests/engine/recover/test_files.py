@@ -14,7 +14,9 @@ import pytest
 
 from tests.support.sites.recovery import RecordedProgress
 from threefold.engine.recover.conf_files.overrides import SEVERED, appended
-from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import MARKER, Marker, write_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.settings.configure import _localize as localize
 from threefold.engine.recover.settings.configure import configure
 from threefold.engine.recover.snapshot.comparison import compare
@@ -58,40 +60,40 @@ def test_files_are_mapped_to_the_data_folder_and_tablespaces(tmp_path: Path) -> 
 
 def test_only_empty_and_unfinished_folders_are_used(tmp_path: Path) -> None:
     destination = Destination.of(tmp_path / "data", SPACES, {})
-    assert destination.claim({"snapshot": "s"}) is False
-    assert destination.claim({"snapshot": "s"}) is True
+    assert destination.claim(Marker(snapshot="s")) is False
+    assert destination.claim(Marker(snapshot="s")) is True
     mapped = Destination.of(tmp_path / "data", SPACES, {16400: tmp_path / "fast"})
     (tmp_path / "fast").mkdir()
     (tmp_path / "fast" / "precious").write_text("mine")
     with pytest.raises(Refused, match="not empty"):  # only the data folder is ours
-        mapped.claim({})
+        mapped.claim(Marker())
     assert names(tmp_path / "fast") == ["precious"]
-    destination.mark({"finished": True})
+    write_marker(destination.into, Marker(finished=True))
     with pytest.raises(Refused, match="not empty"):
-        destination.claim({})
+        destination.claim(Marker())
     (tmp_path / "data" / MARKER).write_text("{}")
     with pytest.raises(Refused, match="not empty"):
-        destination.claim({})
+        destination.claim(Marker())
     (tmp_path / "data" / MARKER).write_text("not json")
     with pytest.raises(Refused, match="not empty"):
-        destination.claim({})
+        destination.claim(Marker())
     (tmp_path / "file").write_text("")
     with pytest.raises(Refused, match="not a folder"):
-        Destination.of(tmp_path / "file", (), {}).claim({})
+        Destination.of(tmp_path / "file", (), {}).claim(Marker())
 
 
 def test_the_folder_of_a_running_server_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     destination = Destination.of(tmp_path / "data", (), {})
-    destination.claim({})
+    destination.claim(Marker())
     monkeypatch.chdir(tmp_path / "data")  # a postmaster's working directory is its data folder
     (tmp_path / "data" / "postmaster.pid").write_text(f"{os.getpid()}\n")
     with pytest.raises(Refused, match="PostgreSQL is running"):
-        destination.claim({})
+        destination.claim(Marker())
 
 
 def test_too_little_disk_space_is_reported_before_the_download(tmp_path: Path) -> None:
     destination = Destination.of(tmp_path / "data", SPACES, {})
-    destination.claim({})
+    destination.claim(Marker())
     destination.check_room({tmp_path / "data": 1000})
     with pytest.raises(BadInput, match="bytes free"):
         destination.check_room({tmp_path / "data": 2**60})
@@ -114,7 +116,7 @@ def test_the_settings_are_synced_before_postgresql_starts(tmp_path: Path, monkey
         real(descriptor)
 
     destination = Destination.of(tmp_path / "data", (), {})
-    destination.claim({})
+    destination.claim(Marker())
     (destination.into / "postgresql.auto.conf").write_bytes(b"cluster_name = '\xff'\n")
     monkeypatch.setattr(os, "fsync", recording)
     configure(destination.into, lambda before: appended(before, SEVERED), NoProgress(), signal="recovery.signal")
@@ -161,7 +163,7 @@ async def test_an_interrupted_recovery_does_not_need_its_disk_space_twice(
         names=[namer.name(each) for each in plain],
     )
     destination = Destination.of(tmp_path / "data", (), {})
-    destination.claim({})
+    destination.claim(Marker())
 
     def usage(folder: Path) -> Any:
         taken = sum(path.stat().st_blocks * 512 for path in folder.rglob("*") if path.is_file())
@@ -304,7 +306,7 @@ def test_all_folders_are_checked_before_any_write(tmp_path: Path) -> None:
         (tmp_path / "full").mkdir(exist_ok=True)
         (tmp_path / "full" / "mine").touch()
         with pytest.raises(kind, match=message):
-            Destination.of(tmp_path / "data", (space,), {1: second}).claim({})
+            Destination.of(tmp_path / "data", (space,), {1: second}).claim(Marker())
     disk = tmp_path / "disk"
     (disk / "lost+found").mkdir(parents=True)
     with pytest.raises(Refused) as refused:

@@ -25,7 +25,7 @@ from threefold.engine.health.files_beacon import RestoreLeft
 from threefold.engine.recover.files import set_restore
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.engine.recover.files.set_restore import recover_files
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.engine.recover.plan.targets import Latest
 from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.choice import Moment

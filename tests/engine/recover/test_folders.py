@@ -25,12 +25,14 @@ from tests.support.sites.recovery import (
 )
 from threefold.engine.recover.conf_files.overrides import PROMOTED
 from threefold.engine.recover.files.file_sets import only_files_remain
-from threefold.engine.recover.folder.destination import Destination, read_marker
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import editing_marker, read_marker
 from threefold.engine.recover.machine.first_checks import keep_used_database
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.request import RecoveryRequest
 from threefold.engine.recover.run import recover
 from threefold.engine.recover.settings.server_files import ServerFiles
+from threefold.engine.recover.snapshot.preparation import Preparation
 from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
@@ -102,8 +104,8 @@ async def test_tablespaces_of_the_log_and_the_wal_get_folders_of_their_own(home)
 
 @pytest.mark.long
 async def test_the_files_follow_a_server_that_was_used_after_its_recovery_was_killed(home, monkeypatch) -> None:
-    stores, mark, into = three_stores(), Destination.mark, home / "data"
-    monkeypatch.setattr(Destination, "mark", lambda self, record: None if record["finished"] else mark(self, record))
+    stores, into = three_stores(), home / "data"
+    monkeypatch.setattr(Preparation, "finish", lambda self, now: None)
     async with cluster(18) as primary:
         await fill_table(primary, 10)
         await snapshot(primary, stores)
@@ -117,8 +119,16 @@ async def test_the_files_follow_a_server_that_was_used_after_its_recovery_was_ki
             assert not only_files_remain(into, Latest())
             keep_used_database(into, "latest", CLOCK.now())
             assert only_files_remain(into, Latest())
-            assert parse_moment(read_marker(into)["files"]["moment"]) == done.moment
-            assert read_marker(into).get("isolated") is True
+            assert parse_moment(read_marker(into).files.moment) == done.moment
+            assert read_marker(into).isolated is True
+
+
+def _as_if_killed(done) -> None:
+    """Leaves the marker of a recovery that was killed after its server had started."""
+    with editing_marker(done.into) as marker:
+        marker.finished = False
+        marker.replay_end = done.wal_end
+        marker.segment_size = 2**24
 
 
 async def test_a_folder_cannot_start_until_it_is_complete_and_is_kept_once_it_was_used(home, monkeypatch) -> None:
@@ -148,9 +158,9 @@ async def test_a_folder_cannot_start_until_it_is_complete_and_is_kept_once_it_wa
             assert b"pg_control" in refusal or b"recovery.conf" in refusal
 
         async with recover_server(stores, log, Latest(), into=home / "data") as (done, _):
-            Destination(done.into, {}).amend_marker(finished=False, replay_end=str(done.wal_end), segment_size=2**24)
+            _as_if_killed(done)
         async with recover_server(stores, log, Latest(), into=home / "data") as (done, sql):  # it has no commit yet
-            Destination(done.into, {}).amend_marker(finished=False, replay_end=str(done.wal_end), segment_size=2**24)
+            _as_if_killed(done)
             await sql(INSERT)
         with pytest.raises(Refused, match="may have newer changes"):
             await _unstarted(stores, log, home / "data")

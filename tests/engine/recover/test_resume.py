@@ -123,11 +123,10 @@ KILLED = """
 import asyncio, sys, time
 from pathlib import Path
 from tests.support.sites.recovery import *
-from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.plan.targets import Latest
+from threefold.engine.recover.snapshot.preparation import Preparation
 
-mark = Destination.mark  # on a fast machine, the recovery would finish before the kill
-Destination.mark = lambda self, record: time.sleep(60) if record["finished"] else mark(self, record)
+Preparation.finish = lambda self, now: time.sleep(60)  # on a fast machine, the recovery would finish before the kill
 stores = {name: FolderStore(Path(sys.argv[1]) / name, delay=0.1) for name in ("S1", "S2", "S3")}
 asyncio.run(recover(RecoveryRequest(Latest(), Path(sys.argv[2])), stores=stores, keyring=KEYRING, clock=CLOCK,
                     progress=NoProgress(), open_log=FileLog(*eval(sys.argv[3])).opens()))

@@ -25,6 +25,7 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import Marker
 from threefold.engine.recover.machine.first_checks import sole_recovery
 from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.request import RecoveryRequest
@@ -117,7 +118,7 @@ async def test_a_refusal_changes_nothing(tmp_path: Path, monkeypatch: pytest.Mon
         with pytest.raises(Refused, match=f"uses {home}/fast"):
             await _reuse(stores, log, tmp_path / "copy")
         interrupted = OldFolder(Destination(tmp_path / "copy", {oid: home / "fast"}), log.extent.system_identifier)
-        marker = {"system_identifier": interrupted.system_identifier, **interrupted.record()}
+        marker = Marker(system_identifier=interrupted.system_identifier, reused=interrupted.record())
         interrupted.folders.claim(marker, rebuild=True)
         with pytest.raises(Refused, match=f"uses {home}/fast"):
             await _reuse(stores, log, tmp_path / "copy", reuse=False)

@@ -1,6 +1,5 @@
 """The sort order belongs to a point in the history: the snapshot's machine is not the only one that built indexes."""
 
-import json
 from dataclasses import replace
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -12,7 +11,7 @@ from tests.support.postgres.other_locale import create_desk, missed_logins, move
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import CLOCK, KEYRING, three_stores
 from threefold.engine.health.database_needs import UNKNOWN_ORDER
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import Marker, write_marker
 from threefold.engine.recover.machine.sort_history import later_machines
 from threefold.engine.standby.machine_fit import MachineFit, first_needs
 from threefold.engine.undo.past.sort_order import SortOrderGuard
@@ -51,7 +50,7 @@ async def test_each_replayed_timeline_adds_its_machine_even_if_that_was_recorded
 
 @pytest.mark.parametrize(("timeline", "expected"), [(2, {"bytes"}), (3, {"bytes", UNKNOWN_ORDER})])
 def test_a_standby_doubts_the_indexes_of_an_unrecorded_timeline(tmp_path, timeline, expected):
-    (tmp_path / MARKER).write_text(json.dumps({"settings": OF_SECOND, "machine": first_needs(machine("bytes"))}))
+    write_marker(tmp_path, Marker(settings=OF_SECOND, machine=first_needs(machine("bytes"))))
     fit = MachineFit(tmp_path, NoProgress())
     fit.reached(timeline)
     assert orders(fit._records()) == expected

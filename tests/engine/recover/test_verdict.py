@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.plain_output import lapses
 from threefold.cli.recover.result import earlier_run_lines
+from threefold.engine.recover.folder.marker import Marker
 from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.point.doubts import single_store_note
 from threefold.engine.recover.point.protected_server import LeaderReport
@@ -93,6 +94,6 @@ def test_unprotected_work_after_the_chosen_moment_is_no_warning(target: datetime
 
 
 def test_a_continued_recovery_repeats_the_warnings_of_the_earlier_run() -> None:
-    lines = earlier_run_lines({"index_warnings": ["duplicates in users_pkey"], "verdict": {"loss": "None is lost."}})
+    lines = earlier_run_lines(Marker(index_warnings=["duplicates in users_pkey"], verdict={"loss": "None is lost."}))
     assert lines == ["[yellow]Warning:[/] duplicates in users_pkey", "", "None is lost."]
-    assert "threefold list" in earlier_run_lines({})[-1]
+    assert "threefold list" in earlier_run_lines(Marker())[-1]

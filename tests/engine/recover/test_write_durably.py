@@ -4,7 +4,7 @@ import locale
 
 import pytest
 
-from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.folder.writing import write_durably
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "iso-8859-1", "ascii"])

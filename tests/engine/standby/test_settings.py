@@ -9,6 +9,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.engine.recover.conf_files.overrides import with_standby, without_standby
+from threefold.engine.recover.folder.marker import Marker
 from threefold.engine.recover.settings.server_files import NOT_IN_FILES
 from threefold.engine.standby.settings import (
     SYNCHRONOUS_STANDBY_NAMES,
@@ -36,7 +37,7 @@ def _folder(
     signal: bool = False,
     running: int | None = None,
 ) -> FolderState:
-    return FolderState(Path("/srv/standby"), empty, marker, postgres, signal, running)
+    return FolderState(Path("/srv/standby"), empty, Marker(**marker or {}), postgres, signal, running)
 
 
 @pytest.mark.parametrize("rebuild", [False, True])

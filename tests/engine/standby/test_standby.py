@@ -19,7 +19,7 @@ from tests.support.sites.warm_standby import (
     wait_for_replay,
 )
 from tests.support.waiting import HANG_S
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.binaries import major_of

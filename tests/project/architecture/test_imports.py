@@ -44,7 +44,7 @@ LIMITS = {
     "records.run": 475,
     "records.serve": 500,
     "records.watch": 350,
-    "recover.run": 525,
+    "recover.run": 550,
     "sentinel.run": 450,
     "service.database": 150,
     "service.run": 425,

@@ -30,7 +30,7 @@ from tests.support.waiting import HANG_S, Failed, Polls, TimedOut, delay, next_p
 from threefold.assembly.bootstrap.components import Components, open_parts
 from threefold.assembly.settings.sections import load
 from threefold.engine.health.beacon import LeaderStatus, find_leader
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_size, segment_name

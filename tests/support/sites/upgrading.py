@@ -39,10 +39,11 @@ class Build:
         self._here = here
         self._path = {"PYTHONPATH": str(sources), "PYTHONDONTWRITEBYTECODE": ""} if sources else {}
 
-    def start(self, *arguments: str | Path) -> Process:
+    def start(self, *arguments: str | Path, prelude: str = "") -> Process:
+        """Starts a command. ``prelude`` is Python that runs before it, in the same process."""
         here = self._here
         log = here.home / f"{arguments[0]}-{len(here.processes)}.log"
-        command = ["-c", _MAIN, *arguments, "--config", here.config]
+        command = ["-c", prelude + _MAIN, *arguments, "--config", here.config]
         here.processes.append(Process(command, log, here.environment() | self._path, forked=not self._path))
         return here.processes[-1]
 

@@ -24,7 +24,7 @@ from tests.system.differential.history import Kill, Kind, Target, Trial, Way
 from tests.system.differential.postgres import Postgres, Wrong, stop_servers
 from tests.system.differential.site import Site, events, failure, kill
 from tests.system.differential.state import read_files, require_state
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import account
 

@@ -14,8 +14,8 @@ from rich.markup import escape
 from threefold.cli.recover.options import RecoverOptions
 from threefold.engine.health.manager import Tool
 from threefold.engine.recover.conf_files.managed_files import tool_of
-from threefold.engine.recover.folder.destination import read_marker
 from threefold.engine.recover.folder.lasting_place import temporary_parent
+from threefold.engine.recover.folder.marker import read_marker
 from threefold.engine.recover.machine.clusters import refuse_folder_of_empty_cluster
 from threefold.engine.recover.request import RecoveryResult
 from threefold.kernel.clock import Clock
@@ -122,7 +122,7 @@ async def start_at_boot(
 
 def present_boot(given: RecoverOptions, folder: Path) -> Boot | None:
     """Say what starts the server of an earlier run, and change nothing. None for an isolated copy."""
-    if (read_marker(folder) or {}).get("isolated"):
+    if read_marker(folder).isolated:
         return None
     if boot := _by_another(given, folder, tool_of(folder, None)):
         return boot

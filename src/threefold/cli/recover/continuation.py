@@ -16,7 +16,7 @@ from pathlib import Path
 from threefold.assembly.bootstrap.components import Components
 from threefold.cli.recover.options import RecoverOptions
 from threefold.engine.recover.files.file_sets import RecoveredSet
-from threefold.engine.recover.folder.destination import read_marker
+from threefold.engine.recover.folder.marker import read_marker
 from threefold.engine.recover.plan.log import only_store, open_quorum_log
 from threefold.engine.recover.plan.targets import Latest, parse_target
 from threefold.engine.recover.point.kept_history import saved_choice
@@ -65,7 +65,7 @@ async def check_continuation(given: RecoverOptions, parts: Components, folder: P
         return Continuation(None, hint)
     lacks = f"the database in {folder} lacks the latest commits: the log has gone on since it was recovered"
     given.output.warn(lacks)
-    if (read_marker(folder) or {}).get("isolated") and not given.production:
+    if read_marker(folder).isolated and not given.production:
         return Continuation()
     keep = "it may have commits of its own: keep it, and recover the latest state into a new folder"
     return Continuation(Refused(lacks, hint=hint or keep), hint)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -12,13 +11,14 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.shared import words
+from threefold.engine.recover.folder.marker import Marker
 from threefold.engine.recover.point.verdict import Verdict
 from threefold.engine.recover.request import RecoveryResult
 from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.server.postmaster import postmaster_of
 
-_NO_VERDICT = {"loss": "`threefold list` shows whether the stores can lack the last commits."}
+_NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last commits.")
 _PHASES = {
     "plan": "find the recovery point",
     "compare": "compare the old files",
@@ -126,10 +126,11 @@ def loss_lines(verdict: Verdict) -> list[str]:
     return ["", label + escape(verdict.loss)] if verdict.loss else []
 
 
-def earlier_run_lines(marker: Mapping[str, Any]) -> list[str]:
+def earlier_run_lines(marker: Marker) -> list[str]:
     """Return the faulty indexes and the loss that an interrupted run has recorded, and may not have printed."""
-    warnings = [f"[yellow]Warning:[/] {escape(each)}" for each in marker.get("index_warnings", ())]
-    return [*warnings, *loss_lines(Verdict(**marker.get("verdict", _NO_VERDICT)))]
+    warnings = [f"[yellow]Warning:[/] {escape(each)}" for each in marker.index_warnings]
+    verdict = _NO_VERDICT if marker.verdict is None else Verdict(**marker.verdict)
+    return [*warnings, *loss_lines(verdict)]
 
 
 def successor_line(done: RecoveryResult, *, is_named: bool) -> str:

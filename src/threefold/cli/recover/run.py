@@ -31,7 +31,8 @@ from threefold.cli.recover.superuser import reading_superuser
 from threefold.cli.shared.terminal import Terminal
 from threefold.engine.files.restoring.hold import on_lines
 from threefold.engine.recover.files.file_sets import FilesRequest, Reuse, only_files_remain
-from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.folder.marker import read_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.clusters import debian_clusters
 from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.engine.recover.plan.targets import Latest, parse_target
@@ -251,8 +252,10 @@ async def _point_settings_at(given: RecoverOptions, parts: Components, folder: P
 def _has_database(folder: Path) -> bool:
     """Whether the folder has a database that --reuse replaces, or has begun to replace."""
     with suppress(OSError):  # the recovery reports it
-        marker = read_marker(folder) or {}
-        return "reused" in marker if marker.get("finished") is False else (folder / "PG_VERSION").exists()
+        marker = read_marker(folder)
+        if marker.is_unfinished:
+            return marker.reused is not None
+        return (folder / "PG_VERSION").exists()
     return False
 
 
@@ -307,7 +310,7 @@ async def _restore_remaining(
     For an unused and outdated recovery, this raises Refused instead: the result would invite the user to work with it.
     """
     folder = wanted.data_dir.absolute()
-    earlier = earlier_run_lines(read_marker(folder) or {})
+    earlier = earlier_run_lines(read_marker(folder))
     async with (
         files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
         reading_superuser(parts, given.from_store) as superuser,

@@ -14,8 +14,9 @@ from typing import Final
 
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.console.visit import Visit
-from threefold.engine.recover.folder.destination import existing_parent, read_marker
+from threefold.engine.recover.folder.destination import existing_parent
 from threefold.engine.recover.folder.lasting_place import parent_among, temporary_parent
+from threefold.engine.recover.folder.marker import read_marker
 from threefold.engine.recover.machine.first_checks import inaccessible_parent
 from threefold.kernel.errors import BadInput
 from threefold.postgres.binaries import account
@@ -64,8 +65,7 @@ def _unfinished(visit: Visit, action: str) -> Iterator[Path]:
     """The folders of earlier jobs that the same action continues."""
     for job in visit.console.jobs.of_system(visit.system_name):
         with suppress(OSError):
-            marker = (job.action == action and read_marker(Path(job.facts["into"]))) or {}
-            if marker.get("finished") is False:
+            if job.action == action and read_marker(Path(job.facts["into"])).is_unfinished:
                 yield Path(job.facts["into"])
 
 

@@ -18,7 +18,7 @@ from threefold.console.jobs.record import Job, command_text
 from threefold.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text, target_words
 from threefold.console.visit import Visit
 from threefold.engine.recover.files.file_sets import FilesRequest, only_files_remain
-from threefold.engine.recover.folder.destination import read_marker
+from threefold.engine.recover.folder.marker import has_marker, read_marker
 from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
 from threefold.engine.recover.machine.addresses import check_addresses
 from threefold.engine.recover.machine.clusters import cluster_on
@@ -61,7 +61,7 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
                 await _refuse_working_primary(parts)
                 await refuse_during_switch(parts, into)
                 await asyncio.to_thread(_check_place, into, site)
-            if read_marker(into) is None:
+            if not has_marker(into):
                 planned.check_room(into)
     except ThreefoldError as error:
         return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error) | asked | history.facts)
@@ -184,7 +184,7 @@ def _loses(settings: Settings, target: Target, history: int | None, *, may_lack_
 def _stop_unfinished(job: Job) -> None:
     """The server outlives a killed command. It is stopped, so that the recovery can continue, unless it is in use."""
     into = Path(job.facts["into"])
-    if (read_marker(into) or {}).get("finished") is False and not was_used(into):
+    if read_marker(into).is_unfinished and not was_used(into):
         TemporaryCopy(into.parent, into.name, shutdown_s=_SHUTDOWN_S, data=into).end_processes()
 
 

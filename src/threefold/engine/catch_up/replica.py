@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import signal
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -20,6 +19,7 @@ from threefold.engine.catch_up.decision import ReplicaState
 from threefold.engine.catch_up.segments import Segments
 from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.protect.replica import Replica
+from threefold.engine.recover.folder.marker import Marker, read_marker
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.postgres import maintenance
@@ -84,12 +84,11 @@ class LocalReplica:
         """Return whether the replay was idle for lack of WAL at the last call of `state`."""
         return self.wait_event in _WAITS_FOR_WAL
 
-    def recovery_marker(self) -> dict[str, Any]:
-        """Return what `threefold recover` has recorded in the data folder, or the one it was copied from, or {}."""
-        with suppress(OSError, ValueError):
-            if isinstance(record := json.loads((self.data_dir / "threefold-recovery.json").read_text()), dict):
-                return record
-        return {}
+    def recovery_marker(self) -> Marker:
+        """Return what `threefold recover` has recorded in the data folder, or in the one that it was copied from."""
+        with suppress(OSError):
+            return read_marker(self.data_dir)
+        return Marker()
 
     async def state(self) -> ReplicaState:
         """Query how far the replica has received and replayed WAL, and on which history.

@@ -79,7 +79,7 @@ def _is_unprotected_recovery(replica: LocalReplica, state: ReplicaState, log: Lo
     promotion.
     """
     marker, timeline = replica.recovery_marker(), state.history.timeline
-    if (replica.data_dir / _PROMOTED).exists() and timeline <= marker.get("timeline", 0):
+    if (replica.data_dir / _PROMOTED).exists() and timeline <= marker.timeline:
         raise Refused(
             f"{replica.data_dir} is a recovery that was never started, not a replica of the protected primary",
             hint="recover with --start, or with Patroni's bootstrap method",
@@ -87,7 +87,7 @@ def _is_unprotected_recovery(replica: LocalReplica, state: ReplicaState, log: Lo
     shared = shared_until(state.history, log.history)
     left = next((each.timeline for each in state.history.switches if each.at == shared), None)
     chosen = chosen_ends(replica.segments.history_file(timeline) or b"")
-    return left is not None and (left in chosen or (bool(marker.get("isolated")) and left == marker.get("timeline")))
+    return left is not None and (left in chosen or (marker.isolated and left == marker.timeline))
 
 
 async def _check(replica: LocalReplica, state: ReplicaState, source: LogSource, log: LogView) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Damaged, Unavailable

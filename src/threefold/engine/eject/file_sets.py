@@ -15,7 +15,7 @@ from threefold.engine.files.reporting.retired import retired_sets
 from threefold.engine.files.restoring.doubts import gap_notes
 from threefold.engine.files.restoring.restore import Existing, restore_files
 from threefold.engine.files.restoring.result import Listing, unstored_lines
-from threefold.engine.recover.folder.destination import disk_errors, write_durably
+from threefold.engine.recover.folder.writing import disk_errors, write_durably
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound

@@ -37,7 +37,9 @@ from threefold.engine.eject.readme import SETTINGS, EjectedData, readme, sibling
 from threefold.engine.eject.sort_script import SCRIPT, sort_script
 from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.engine.recover.files.files_moment import newest_moment
-from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors, write_durably
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import Marker, remove_marker
+from threefold.engine.recover.folder.writing import disk_errors, write_durably
 from threefold.engine.recover.machine.needs import machine_needs
 from threefold.engine.recover.machine.sort_history import later_machines
 from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_quorum_log
@@ -49,7 +51,7 @@ from threefold.engine.recover.replay.replay_control import limits_of
 from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.configure import write_files
 from threefold.engine.recover.settings.recorded_settings import record_at
-from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.snapshot.preparation import Preparation
 from threefold.engine.recover.wal.pg_wal import WalFiles, write_histories
 from threefold.engine.recover.wal.uncommitted import move_warnings
 from threefold.engine.recover.wal.wal_files import prepared_wal
@@ -310,15 +312,16 @@ async def _export_snapshot(vault: Vault, summary: Summary, into: Path, progress:
     """Restore a snapshot into ``into`` as a plain base backup, with its settings, and return the bytes fetched."""
     destination = Destination.of(into, summary.tablespaces, {})
     into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    resumed = destination.claim({"what": "being written by threefold eject", "snapshot": summary.id})
+    preparation = Preparation(destination, Marker(what="being written by threefold eject", snapshot=summary.id))
+    preparation.claim()
     manifest = await vault.restorable(summary.id)
-    fetched = await restore(vault, manifest, destination, progress, resumed=resumed, wal_bytes=0, release=False)
+    fetched = await preparation.restore(vault, manifest, progress)
     (into / "pg_wal").mkdir(mode=0o700, exist_ok=True)
     if text := await asyncio.to_thread(_backup_manifest, manifest, destination):
         await asyncio.to_thread(write_durably, into / "backup_manifest", text)
     await asyncio.to_thread(_write_settings, into, manifest.server, progress)
     destination.release()
-    (into / MARKER).unlink()  # leave the folder as pg_basebackup writes it
+    remove_marker(into)  # leave the folder as pg_basebackup writes it
     return fetched
 
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from threefold.engine.health.chosen_end import CHOSEN_END
 from threefold.engine.health.recovery_marks import recovery_mark
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS
 from threefold.engine.recover.files.files_moment import moment_of
-from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import Marker, PendingFiles, editing_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.first_checks import check_access
 from threefold.engine.recover.machine.for_recovery import RecoveryMachine
@@ -25,6 +26,7 @@ from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Immediate, Latest, Pinned, Position, Time
 from threefold.engine.recover.point.after_upgrade import programs_for
 from threefold.engine.recover.point.doubts import note_guard, single_store_note
+from threefold.engine.recover.point.kept_history import saved_history
 from threefold.engine.recover.point.origin_reading import OriginReading
 from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.recording_progress import RecordingProgress
@@ -45,7 +47,7 @@ from threefold.engine.recover.reuse.replacement import Replacement
 from threefold.engine.recover.settings.connections import PARTIAL, Connections
 from threefold.engine.recover.settings.recorded_settings import record_at
 from threefold.engine.recover.settings.server_files import ServerFiles
-from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.snapshot.preparation import Preparation
 from threefold.engine.recover.wal.feed import WalFeed, room_needed, window_bytes
 from threefold.engine.recover.wal.stop_point import StopPoint
 from threefold.engine.recover.wal.timelines import restore_command
@@ -82,7 +84,7 @@ class Placement:
     may_overlap: bool
     log: OpenLog | None = None
     origin: OriginReading | None = None  # None in a drill
-    resumed: bool = False
+    preparation: Preparation | None = None
     manifest: Manifest | None = None
     selected: SelectedDatabases | None = None
     record: ServerRecord | None = None  # of the old server
@@ -126,24 +128,27 @@ class Placement:
             if start:
                 check_access(destination, account(start.run_as))
             await self._admit(request, binaries)
+            marker = marker_for(plan)
+            marker.reused = self.old.record() if self.old else None
             if self.old and self.old.control:  # `Replacement` claims the folder later
+                self.preparation = Preparation(destination, marker, rebuild=True)
                 destination.check_roots(claimed=set(self.old.folders.roots()))
                 await check_last_commit(destination.into, self.search, log, accept_loss=request.accept_loss)
             else:
+                self.preparation = Preparation(destination, marker, self._wal_room(plan, request))
                 request.lock_folder()  # another recovery may have created the folder meanwhile
-                self._claim(request, plan, self.manifest, destination)
+                self._claim(self.preparation, self.manifest)
                 request.lock_folder()
         return plan, destination, binaries
 
-    def _claim(self, request: RecoveryRequest, plan: Plan, manifest: Manifest, destination: Destination) -> None:
+    def _claim(self, preparation: Preparation, manifest: Manifest) -> None:
         """Take the target folders for this recovery, or continue the unfinished recovery that they contain.
 
         For a new recovery, the free disk space is checked first.
         """
-        if not destination.check():
-            destination.check_room(destination.space_needed(manifest, self._wal_room(plan, request)))
-        self.resumed = destination.claim(marker_record(plan) | (self.old.record() if self.old else {}))
-        if self.resumed:
+        preparation.check_room(manifest)
+        preparation.claim()
+        if preparation.resumed:
             self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
 
     def _wal_room(self, plan: Plan, request: RecoveryRequest) -> int:
@@ -185,12 +190,12 @@ class Placement:
         """
         log, manifest, progress = *self._planned(), self.progress_log
         if (old := self.old) and old.control:
-            replacement = Replacement(old, destination, self.vault, manifest, progress, self.connections.last_check)
-            fetched, plan, found = await replacement.place(plan, log, marker_record(plan) | old.record())
+            replacement = Replacement(old, self.prepared(), self.vault, manifest, progress, self.connections.last_check)
+            fetched, plan, found = await replacement.place(plan, log)
         else:
             feed = self._feed(request, plan, destination)
             wal = await self.tasks.enter_async_context(BackgroundWal(log, plan, destination.into, feed))
-            fetched = await self._restore(request, destination, wal)
+            fetched = await self._restore(wal)
             with progress.phase("wal"), disk_errors(self.into):
                 if feed and await wal.waits_for_replay(progress):
                     return fetched, await self._begin_early(request, destination, wal, feed)
@@ -215,6 +220,12 @@ class Placement:
             raise ValueError("the recovery has to be planned before the files are placed")
         return self.log, self.manifest
 
+    def prepared(self) -> Preparation:
+        """Return the preparation of the folder that `plan` has begun. Raises ValueError before that call."""
+        if self.preparation is None:
+            raise ValueError("the recovery has to be planned before the files are placed")
+        return self.preparation
+
     def _feed(self, request: RecoveryRequest, plan: Plan, destination: Destination) -> WalFeed | None:
         """Create the `WalFeed` that lets the replay begin during the fetch; return None if it must not."""
 
@@ -235,21 +246,14 @@ class Placement:
             return None
         return WalFeed(destination.into / "pg_wal", plan, account(request.start.run_as), on_obstacle)
 
-    async def _restore(self, request: RecoveryRequest, destination: Destination, wal: BackgroundWal) -> int:
+    async def _restore(self, wal: BackgroundWal) -> int:
         """Write the snapshot's files, and start the fetch of the log as soon as the folders are ready for it.
 
         Returns the number of bytes fetched. No server can start on the folder yet.
         """
         with self.progress_log.phase("restore"):
-            return await restore(
-                self.vault,
-                self._planned()[1],
-                destination,
-                self.progress_log,
-                resumed=self.resumed,
-                wal_bytes=self._wal_room(wal.plan, request),
-                release=False,
-                on_prepared=wal.start,
+            return await self.prepared().restore(
+                self.vault, self._planned()[1], self.progress_log, on_prepared=wal.start
             )
 
     async def _create_placeholders(self, destination: Destination) -> None:
@@ -309,8 +313,9 @@ class Placement:
         self._write_history_marks(plan, replay)
         if request.files:
             pending = self.pending_files(request, plan, replay.stop)
-            with disk_errors(self.into):
-                replay.destination.amend_marker(files_if_used=pending, isolated=self.connections.isolated)
+            with disk_errors(self.into), editing_marker(replay.destination.into) as marker:
+                marker.files_if_used = pending
+                marker.isolated = self.connections.isolated
         if not self.connections.isolated:
             request.before_successor(replay.stop.timeline)
 
@@ -327,17 +332,17 @@ class Placement:
         with disk_errors(self.into):
             replace_file(replay.destination.into / HISTORY_MARKS, "".join(marks), mode=READABLE)
 
-    def pending_files(self, request: RecoveryRequest, plan: Plan, stop: StopPoint) -> dict[str, Any]:
+    def pending_files(self, request: RecoveryRequest, plan: Plan, stop: StopPoint) -> PendingFiles:
         """Return the marker's entry that says for which moment the application's files are still to be restored.
 
         files/set_restore.py reads this entry.
         """
-        return {
-            "target": str(request.target),
-            "moment": moment_json(self.moment(plan, stop)),
-            "reuse": request.reuse,
-            "recovery": self.origin.result().server if self.origin else "",
-        }
+        return PendingFiles(
+            target=str(request.target),
+            moment=moment_json(self.moment(plan, stop)),
+            reuse=request.reuse,
+            recovery=self.origin.result().server if self.origin else "",
+        )
 
     async def _decide_settings(self, plan: Plan, stop: StopPoint) -> None:
         """Set ``record`` to the primary's settings at the target, and check this machine again if they are newer."""
@@ -434,14 +439,14 @@ def _installed(request: RecoveryRequest, plan: Plan) -> Binaries | None:
         return None
 
 
-def marker_record(plan: Plan) -> dict[str, Any]:
-    """Return the fields that describe this recovery in the marker file of its folder (folder/destination.py)."""
-    return {
-        "what": "created by threefold recover; run the same command again to continue an unfinished recovery",
-        "snapshot": plan.snapshot.id,
-        "system_identifier": plan.snapshot.system_identifier,
-        "target": str(plan.target),
-        "timeline": plan.timeline,
-        "wal_end": str(plan.end),
-        **({"history": asdict(plan.history)} if plan.history else {}),
-    }
+def marker_for(plan: Plan) -> Marker:
+    """Return the marker that describes a recovery by this plan."""
+    return Marker(
+        what="created by threefold recover; run the same command again to continue an unfinished recovery",
+        snapshot=plan.snapshot.id,
+        system_identifier=plan.snapshot.system_identifier,
+        target=str(plan.target),
+        timeline=plan.timeline,
+        wal_end=str(plan.end),
+        history=saved_history(plan.history) if plan.history else None,
+    )

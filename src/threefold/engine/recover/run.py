@@ -11,12 +11,13 @@ import os
 import shlex
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from dataclasses import asdict
 from typing import Final
 
-from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import SavedVerdict, read_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.first_checks import check_first, inaccessible_parent
-from threefold.engine.recover.placement import Placement, marker_record
+from threefold.engine.recover.placement import Placement
 from threefold.engine.recover.plan.log import LogOpener, only_store, open_quorum_log
 from threefold.engine.recover.plan.targets import Pinned
 from threefold.engine.recover.point.point_search import PointSearch
@@ -153,15 +154,21 @@ async def _recover(
             f"{slot.statement()}"
         )
     stop, moment = replay.stop, work.moment(plan, replay.stop)
-    pending = {"files": work.pending_files(request, plan, stop)} if request.files else {}
-    finished = {"finished": True, "finished_at": clock.now().isoformat(), "isolated": connections.isolated}
-    marker = read_marker(destination.into) or {}
-    replayed = {name: marker[name] for name in ("replay_end", "segment_size") if pending}  # for reuse/outdated.py
     verdict = verdict_of(
         plan, stop, search.report, progress_log.notes, has_limit=search.has_limit, is_copy=connections.isolated
     )
-    outcome = {"verdict": asdict(verdict), "index_warnings": indexes.warnings() if indexes and pending else []}
-    destination.mark({**marker_record(plan), **replayed, **finished, **pending, **outcome})
+    preparation = work.prepared()
+    marker = preparation.marker
+    marker.reused = None
+    marker.isolated = connections.isolated
+    marker.verdict = SavedVerdict(as_of=verdict.as_of, loss=verdict.loss, is_warning=verdict.is_warning)
+    if request.files:
+        marker.files = work.pending_files(request, plan, stop)
+        marker.index_warnings = indexes.warnings() if indexes else []
+        unfinished = read_marker(destination.into)
+        marker.replay_end = unfinished.replay_end  # for reuse/outdated.py
+        marker.segment_size = unfinished.segment_size
+    preparation.finish(clock.now())
     return RecoveryResult(
         snapshot=plan.snapshot.id,
         target=str(target),

@@ -13,10 +13,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from threefold.engine.recover.conf_files import overrides
-from threefold.engine.recover.folder.destination import Destination, disk_errors, read_marker
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import Marker, read_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.plan.log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
 from threefold.engine.recover.plan.replay_plan import choose, segment_begin
@@ -25,7 +26,7 @@ from threefold.engine.recover.point.point_search import PointSearch
 from threefold.engine.recover.reuse.last_commit import check_last_commit
 from threefold.engine.recover.settings.configure import configure
 from threefold.engine.recover.settings.recorded_settings import record_at
-from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.snapshot.preparation import Preparation
 from threefold.engine.recover.wal.uncommitted import move_warnings
 from threefold.engine.recover.wal.wal_files import place_wal
 from threefold.engine.recover.wal.wal_scan import between
@@ -116,35 +117,34 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
     folders = folders_for(into, [each.oid for each in snapshot.tablespaces])
     destination = Destination.of(into, snapshot.tablespaces, folders)
     was_primary = rebuild and not (into / "standby.signal").exists()
-    marker = read_marker(into) or {}
-    if was_primary and not (marker.get("standby") and marker.get("finished") is False):
+    before = read_marker(into)
+    if was_primary and not (before.standby and before.is_unfinished):
         await _check_guarded_commits(
             deps,
             into,
             PointSearch(vault, deps.stores, progress, deps.open_log, Latest(), snapshots=catalogue.summaries),
             log,
         )
-    record: dict[str, Any] = {
-        "what": "a warm standby, created by threefold standby; an unfinished one is continued automatically",
-        "standby": True,
-        "snapshot": snapshot.id,
-        "system_identifier": snapshot.system_identifier,
-        "part": snapshot.part,
-        "own_settings": own_settings(into) if was_primary else marker.get("own_settings", {}),
-    }
-    resumed = destination.claim(record, rebuild=rebuild)
-    if resumed:
-        with disk_errors(into):
-            set_writable(into, writable=True)
-            delete_unused(into, folders.values())
-
     # The rest of the log follows during the replay, because it may be larger than the disk.
     size = snapshot.segment_size
     begin = segment_begin(snapshot)
     end = min(log.extent.end, Lsn((snapshot.stop // size + 1) * size + max_ahead_bytes(size)))
-    fetched = await restore(
-        vault, manifest, destination, progress, resumed=resumed, wal_bytes=end - begin + size, release=False
+
+    marker = Marker(
+        what="a warm standby, created by threefold standby; an unfinished one is continued automatically",
+        standby=True,
+        snapshot=snapshot.id,
+        system_identifier=snapshot.system_identifier,
+        part=snapshot.part,
+        own_settings=own_settings(into) if was_primary else before.own_settings,
     )
+    preparation = Preparation(destination, marker, wal_bytes=end - begin + size, rebuild=rebuild)
+    preparation.claim()
+    if preparation.resumed:
+        with disk_errors(into):
+            set_writable(into, writable=True)
+            delete_unused(into, folders.values())
+    fetched = await preparation.restore(vault, manifest, progress)
     notes, extent = Notes(progress), log.extent
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
@@ -155,16 +155,19 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         settings = standby_overrides({}, size, follow="")
         configure(
             into,
-            lambda before: overrides.with_standby(before, settings),
+            lambda text: overrides.with_standby(text, settings),
             notes,
             signal="standby.signal",
             server=server,
         )
         destination.release()
-        record |= {"notes": notes.texts, "recorded": server is not None, "settings": server.document if server else ""}
-        record["machine"] = first_needs(manifest.server, server)
-        record["snapshot_timeline"] = snapshot.timeline
-        destination.mark({**record, "finished": True, "adapted": False, "finished_at": deps.clock.now().isoformat()})
+        marker.notes = notes.texts
+        marker.recorded = server is not None
+        marker.settings = server.document if server else ""
+        marker.machine = first_needs(manifest.server, server)
+        marker.snapshot_timeline = snapshot.timeline
+        marker.adapted = False
+        preparation.finish(deps.clock.now())
     return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
 
 

@@ -10,15 +10,15 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from threefold.engine.recover.conf_files import overrides
 from threefold.engine.recover.conf_files.settings_files import effective, of_file, parse, trusts_local_users
-from threefold.engine.recover.folder.destination import read_marker
+from threefold.engine.recover.folder.marker import read_marker
 from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.recover.settings.machine import inspect_machine, usable_for_sockets
-from threefold.engine.standby.folder import has_own_rules, update_marker
+from threefold.engine.standby.folder import editing_standby, has_own_rules
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.process import Server
@@ -64,8 +64,9 @@ def keeping_notes(data_dir: Path, progress: Progress) -> Iterator[Progress]:
     """
     notes = Notes(progress)
     yield notes
-    known = dict.fromkeys([*_marked(data_dir, "notes", ()), *notes.texts])
-    update_marker(data_dir, notes=list(known)[-_MAX_NOTES:])
+    with editing_standby(data_dir) as marker:
+        known = dict.fromkeys([*marker.notes, *notes.texts])
+        marker.notes = list(known)[-_MAX_NOTES:]
 
 
 def primary_settings(data_dir: Path) -> dict[str, str]:
@@ -88,7 +89,7 @@ def own_paths_changed(data_dir: Path, before: Mapping[str, str]) -> bool:
 
     ``before`` has the primary's settings before the change.
     """
-    now, own = primary_settings(data_dir), _marked(data_dir, "own_settings", {})
+    now, own = primary_settings(data_dir), read_marker(data_dir).own_settings
     return any(now.get(name) != before.get(name) for name in (SOCKETS, *own))
 
 
@@ -97,7 +98,8 @@ def local_overrides(data_dir: Path) -> dict[str, str]:
 
     If the marker has none, as for a standby of an earlier build, the standby gets no socket.
     """
-    return dict(_marked(data_dir, "overrides", {SOCKETS: ""}))
+    chosen = read_marker(data_dir).overrides
+    return {SOCKETS: ""} if chosen is None else chosen
 
 
 def fit_to_machine(server: Server) -> None:
@@ -106,7 +108,7 @@ def fit_to_machine(server: Server) -> None:
     A former primary also gets its own TLS files and log folder back.
     """
     data_dir = server.data_dir
-    primary, own = primary_settings(data_dir), _marked(data_dir, "own_settings", {})
+    primary, own = primary_settings(data_dir), read_marker(data_dir).own_settings
     chosen = {
         name: value for name, value in own.items() if name in _FALLBACKS and primary.get(name) == _FALLBACKS[name]
     }
@@ -117,8 +119,9 @@ def fit_to_machine(server: Server) -> None:
     sockets = str(server.socket_dir or _sockets(server, primary | own))
     if sockets != primary.get(SOCKETS):
         chosen[SOCKETS] = sockets
-    if chosen != _marked(data_dir, "overrides", None):
-        update_marker(data_dir, overrides=chosen)
+    if chosen != read_marker(data_dir).overrides:
+        with editing_standby(data_dir) as marker:
+            marker.overrides = chosen
 
 
 def _sockets(server: Server, settings: Mapping[str, str]) -> str:
@@ -127,7 +130,7 @@ def _sockets(server: Server, settings: Mapping[str, str]) -> str:
     Returns "" if pg_hba.conf trusts local users, and a socket there may admit some whom the primary's did not.
     """
     found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
-    exposed = local_settings.is_exposed(settings, found, recorded=_marked(server.data_dir, "recorded", False))
+    exposed = local_settings.is_exposed(settings, found, recorded=read_marker(server.data_dir).recorded)
     hba = (server.data_dir / "pg_hba.conf").read_text(errors="surrogateescape")
     return "" if exposed and trusts_local_users(hba) else found
 
@@ -144,9 +147,9 @@ def differences(server: Server) -> list[str]:
         found.append("pg_hba.conf begins with two more rules: they admit Threefold's role from its machine by password")
     if primary.get("archive_mode", "off").lower() not in {"off", "false", "no", "0"}:
         found.append(_archive_note(server, primary.get("archive_command", "")))
-    found += _marked(data_dir, "machine", {}).get("faults", ())  # machine_fit.py
+    found += read_marker(data_dir).machine.faults  # machine_fit.py
     restored = tuple(f"{name} is " for name in local_overrides(data_dir))
-    return found + [note for note in _marked(data_dir, "notes", ()) if not note.startswith(restored)]
+    return found + [note for note in read_marker(data_dir).notes if not note.startswith(restored)]
 
 
 def address_notes(primary: Mapping[str, str], here: Mapping[str, str]) -> Iterator[str]:
@@ -181,8 +184,3 @@ def _archive_note(server: Server, command: str) -> str:
             "Create the folder; under systemd, add it to ReadWritePaths= of the standby's unit and restart PostgreSQL"
         )
     return f"it archives WAL as the primary did, as the user {user}; `threefold status` shows if that fails"
-
-
-def _marked(data_dir: Path, name: str, default: Any) -> Any:
-    """Return the field ``name`` of the standby's marker file, or ``default`` if it has none."""
-    return (read_marker(data_dir) or {}).get(name, default)

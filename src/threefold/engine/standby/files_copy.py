@@ -35,7 +35,8 @@ from threefold.engine.files.restoring.sweep import (
 )
 from threefold.engine.files.restoring.tree import with_parents
 from threefold.engine.files.sources.folder import followed_folders
-from threefold.engine.recover.folder.destination import disk_errors, existing_parent, write_durably
+from threefold.engine.recover.folder.destination import existing_parent
+from threefold.engine.recover.folder.writing import disk_errors, write_durably
 from threefold.engine.standby.files_place import CopyPlace, admit_application, is_open_to_all, link_targets, marker_of
 from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -10,7 +9,8 @@ from typing import Final
 
 from threefold.engine.recover.conf_files import overrides
 from threefold.engine.recover.conf_files.settings_files import effective
-from threefold.engine.recover.folder.destination import MARKER, read_marker, write_durably
+from threefold.engine.recover.folder.marker import Marker, editing_marker, read_marker
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.standby.tablespaces import records_in
 from threefold.engine.standby.upstream import hba_lines
@@ -40,10 +40,13 @@ def has_own_rules(data_dir: Path) -> bool:
     return _OWN_RULES in (data_dir / "pg_hba.conf").read_text(errors="surrogateescape")
 
 
-def update_marker(data_dir: Path, **changed: object) -> None:
-    """Set these fields in the folder's marker file, which also marks the folder as a finished standby."""
-    record = {**(read_marker(data_dir) or {}), "standby": True, "finished": True, **changed}
-    write_durably(data_dir / MARKER, f"{json.dumps(record, indent=1)}\n")
+@contextmanager
+def editing_standby(data_dir: Path) -> Iterator[Marker]:
+    """Yield the folder's marker, and write it back with the block's changes as that of a finished standby."""
+    with editing_marker(data_dir) as marker:
+        marker.standby = True
+        marker.finished = True
+        yield marker
 
 
 @contextmanager
@@ -54,9 +57,10 @@ def noting_reductions(data_dir: Path) -> Iterator[None]:
     """
     before = effective(data_dir)
     yield
-    after, known = effective(data_dir), (read_marker(data_dir) or {}).get("reduced", {})
+    after = effective(data_dir)
     changed = {name: [before.get(name), after.get(name)] for name in _MEMORY if before.get(name) != after.get(name)}
-    update_marker(data_dir, reduced=known | changed)
+    with editing_standby(data_dir) as marker:
+        marker.reduced |= changed
 
 
 def reduce_again(data_dir: Path) -> None:
@@ -66,7 +70,7 @@ def reduce_again(data_dir: Path) -> None:
     the server runs.
     """
     settings, path = effective(data_dir), data_dir / AUTO_CONF
-    reduced = (read_marker(data_dir) or {}).get("reduced", {})
+    reduced = read_marker(data_dir).reduced
     if again := {name: own for name, (primary, own) in reduced.items() if settings.get(name) == primary}:
         write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), again))
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
-from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.folder.marker import read_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.feed import FeedResult, ForeignCopy, PgWal, WalWriter, put_histories
-from threefold.engine.standby.folder import update_marker
+from threefold.engine.standby.folder import editing_standby
 from threefold.engine.standby.replay import STALL_S
 from threefold.engine.standby.server import StandbyRunner
 from threefold.engine.standby.settings import max_ahead_bytes
@@ -80,7 +81,7 @@ class LogFeeder:
         """
         files = pg_wal_of(self._runner.server, log)
         pg_wal, size = files.folder, files.size
-        new_part = log.extent.part != (read_marker(self._data_dir) or {}).get("part", 0)
+        new_part = log.extent.part != read_marker(self._data_dir).part
         try:
             if system_identifier_of(self._data_dir) not in {None, log.extent.system_identifier}:
                 raise ForeignCopy("the standby has another system identifier than the log: PostgreSQL was upgraded")
@@ -107,10 +108,12 @@ class LogFeeder:
                     await self._runner.wait_until_replayed(Lsn(max(stop - max_ahead_bytes(size) // 2, 0)))
                 start = stop
         except ForeignCopy as foreign:
-            update_marker(self._data_dir, foreign=foreign.message)
+            with editing_standby(self._data_dir) as marker:
+                marker.foreign = foreign.message
             raise
         if new_part:
-            update_marker(self._data_dir, part=log.extent.part)
+            with editing_standby(self._data_dir) as marker:
+                marker.part = log.extent.part
         return written
 
     async def _write_piece(self, log: OpenLog, files: PgWal, tablespaces: NewTablespaces, start: Lsn, stop: Lsn) -> int:

@@ -3,8 +3,7 @@
 A standby replays the primary's indexes byte for byte, and cannot rebuild them. So the agent reports a different sort
 order while there is time to remove it, and a promotion rebuilds the indexes before it admits clients.
 
-The marker keeps, under ``machine``: the first and the newest record of the primary's needs, what this machine lacks
-(``faults``), which of that prevents a promotion (``build``), and whether that has to check the indexes (``inspect``).
+The folder's marker keeps the result, as a `MachineComparison`.
 """
 
 from __future__ import annotations
@@ -13,11 +12,12 @@ import asyncio
 import math
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from threefold.engine.health.database_needs import DATABASES, listed_needs
-from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.folder.marker import MachineComparison, read_marker
 from threefold.engine.recover.folder.reservation import is_reserved
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.machine.needs import locales_in_use
 from threefold.engine.recover.machine.offer import inspect_offer
@@ -27,7 +27,7 @@ from threefold.engine.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.engine.recover.replay.opening import reserved
 from threefold.engine.recover.replay.private_replay import privately
 from threefold.engine.standby import sequences
-from threefold.engine.standby.folder import update_marker
+from threefold.engine.standby.folder import editing_standby
 from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.progress import NoProgress, Progress
@@ -41,23 +41,23 @@ OPEN_ANYWAY: Final = "threefold-open-anyway"  # a file in the data folder, which
 REBUILDS: Final = "queries on the standby can miss rows, and a switch takes longer, because it rebuilds indexes"
 
 
-def first_needs(*records: ServerRecord | None) -> dict[str, Any]:
+def first_needs(*records: ServerRecord | None) -> MachineComparison:
     """Return the marker's ``machine`` entry for a newly restored standby: what these records of the primary need.
 
     `MachineFit.assess` later adds the result of the comparison.
     """
-    return {"records": [to_json(_needs(each)) for each in records if each and each.databases]}
+    return MachineComparison(records=[to_json(_needs(each)) for each in records if each and each.databases])
 
 
 def machine_faults(data_dir: Path) -> list[str]:
     """Read from the marker what the standby's machine lacks to replace the primary's, each with its remedy."""
-    return list(_entry(data_dir).get("faults", ()))
+    return _entry(data_dir).faults
 
 
 def build_obstacle(data_dir: Path) -> str:
     """Read from the marker why `MachineFit.require_build` would refuse the promotion, or return ""."""
     allowed = data_dir / OPEN_ANYWAY
-    lack = _entry(data_dir).get("build")
+    lack = _entry(data_dir).build
     return f"{lack} (or go on without it: `touch {allowed}`)" if lack and not allowed.exists() else ""
 
 
@@ -87,7 +87,7 @@ class MachineFit:
             self._saw_databases = unrecorded is not None
             if unrecorded is None:
                 unrecorded = self._assessed[1] if self._assessed else []
-            if (records, unrecorded) != self._assessed or "inspect" not in _entry(self._data_dir):
+            if (records, unrecorded) != self._assessed or _entry(self._data_dir).inspect is None:
                 await self._compare(runner, records, unrecorded)
         self._newer = None
 
@@ -107,9 +107,9 @@ class MachineFit:
         faults += [f"{each}: {REBUILDS}" for each in await check.differences()]
         check.records = records
         inspect = bool(unrecorded) or await check.may_sort_differently()
-        entry = {"records": [*map(to_json, records)], "faults": faults, "build": build, "inspect": inspect}
-        with disk_errors(self._data_dir):
-            update_marker(self._data_dir, machine=entry)
+        entry = MachineComparison(records=[*map(to_json, records)], faults=faults, build=build, inspect=inspect)
+        with disk_errors(self._data_dir), editing_standby(self._data_dir) as marker:
+            marker.machine = entry
         self._assessed = records, unrecorded
 
     def reached(self, timeline: int) -> None:
@@ -117,13 +117,12 @@ class MachineFit:
 
         That machine may have rebuilt them for itself, and was lost before the leader had stored its settings.
         """
-        marker, records = read_marker(self._data_dir) or {}, self._records()
-        document = DocumentName.parse(marker.get("settings", ""))
-        recorded = max(marker.get("snapshot_timeline", 0), timeline_of(document.line) if document else 0)
+        marker, records = read_marker(self._data_dir), self._records()
+        document = DocumentName.parse(marker.settings)
+        recorded = max(marker.snapshot_timeline, timeline_of(document.line) if document else 0)
         if records and 0 < recorded < timeline and (unknown := with_unknown_order(records[-1])) not in records:
-            entry = _entry(self._data_dir) | {"records": [*map(to_json, [*records, unknown])]}
-            with disk_errors(self._data_dir):
-                update_marker(self._data_dir, machine=entry)
+            with disk_errors(self._data_dir), editing_standby(self._data_dir) as marker:
+                marker.machine.records = [*map(to_json, [*records, unknown])]
 
     async def require_build(self, runner: StandbyRunner) -> None:
         """Raise NotOpened if this PostgreSQL may not read what the primary's wrote, unless that is allowed."""
@@ -151,7 +150,7 @@ class MachineFit:
             return True
         if runner.runs_other_programs():  # `promote` restarts the server, with the programs that were compared
             return True
-        return not self._saw_databases or bool(_entry(self._data_dir).get("inspect", True))
+        return not self._saw_databases or _entry(self._data_dir).inspect is not False
 
     @property
     def is_unfinished(self) -> bool:
@@ -196,12 +195,13 @@ class MachineFit:
         Call this after a promotion: the indexes then belong to this machine.
         """
         with disk_errors(self._data_dir):
-            update_marker(self._data_dir, machine={})
+            with editing_standby(self._data_dir) as marker:
+                marker.machine = MachineComparison()
             (self._data_dir / OPEN_ANYWAY).unlink(missing_ok=True)
 
     def _records(self) -> list[ServerRecord]:
         """Read the first and the newest record of the primary's needs from the marker."""
-        return [from_json(each) for each in _entry(self._data_dir).get("records", ())]
+        return [from_json(each) for each in _entry(self._data_dir).records]
 
 
 async def _unrecorded(runner: StandbyRunner, record: ServerRecord) -> list[DatabaseNeeds] | None:
@@ -233,6 +233,6 @@ def _needs(record: ServerRecord) -> ServerRecord:
     return ServerRecord(databases=databases, installation=record.installation, processor=record.processor)
 
 
-def _entry(data_dir: Path) -> dict[str, Any]:
+def _entry(data_dir: Path) -> MachineComparison:
     """Read the ``machine`` entry of the standby's marker, which has the state of the comparison."""
-    return dict((read_marker(data_dir) or {}).get("machine", {}))
+    return read_marker(data_dir).machine

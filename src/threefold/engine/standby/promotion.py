@@ -12,7 +12,8 @@ from typing import Final
 
 from threefold.engine.recover.conf_files import overrides
 from threefold.engine.recover.files.files_moment import newest_moment
-from threefold.engine.recover.folder.destination import disk_errors, read_marker, write_durably
+from threefold.engine.recover.folder.marker import read_marker
+from threefold.engine.recover.folder.writing import disk_errors, write_durably
 from threefold.engine.recover.replay.start import Promoted
 from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.standby.copy import CopyDeps
@@ -166,7 +167,7 @@ class Promotion:
             history = pg_wal_of(self._runner.server, await self._deps.log()).history
             self._replayed_timeline = timeline_at(history, max(position.replayed - 1, 0))
         timeline = max(self._replayed_timeline, position.timeline)
-        deps, part = self._deps, (read_marker(self._data_dir) or {}).get("part", 0)
+        deps, part = self._deps, read_marker(self._data_dir).part
         taken = await taken_timelines(
             deps.stores, deps.keyring, deps.clock, part=part, above=timeline, timeout_s=_TIMELINE_LOOKUP_TIMEOUT_S
         )

@@ -12,12 +12,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from threefold.engine.protect.comparison import wal_of_primary
 from threefold.engine.protect.continuity import NewPart, continuation, history_mismatch, wal_diverged, wal_removed
 from threefold.engine.recover.conf_files.managed_files import PATRONI_CACHE
-from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import Marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan, choose
@@ -25,7 +27,7 @@ from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.replay.completion import prepare_replay, unlock
 from threefold.engine.recover.settings.configure import write_files
 from threefold.engine.recover.settings.recorded_settings import record_at
-from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.snapshot.preparation import Preparation
 from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.engine.standby.copy import CopyDeps
@@ -63,13 +65,14 @@ async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path
     leader = await record_at(vault, manifest, NoProgress(), history=_history(log), target=Latest(), end=log.extent.end)
     await _check_machine(deps, snapshot.major, leader)
     destination = Destination.of(into, snapshot.tablespaces, _same_paths(snapshot.tablespaces), wal_dir)
-    record: dict[str, Any] = {
-        "what": "a replica for Patroni, created by threefold standby",
-        "snapshot": snapshot.id,
-        "system_identifier": snapshot.system_identifier,
-    }
-    resumed, wal_bytes = destination.claim(record), plan.wal_bytes + snapshot.segment_size
-    await restore(vault, manifest, destination, progress, resumed=resumed, wal_bytes=wal_bytes, release=False)
+    marker = Marker(
+        what="a replica for Patroni, created by threefold standby",
+        snapshot=snapshot.id,
+        system_identifier=snapshot.system_identifier,
+    )
+    preparation = Preparation(destination, marker, wal_bytes=plan.wal_bytes + snapshot.segment_size)
+    preparation.claim()
+    await preparation.restore(vault, manifest, progress)
 
     # A restore can take hours, in which the primary may remove the WAL that followed the log.
     log = await _continued_log(deps, source)
@@ -79,7 +82,7 @@ async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path
         await _write_settings(deps, vault, manifest, log, destination.into)
         (destination.into / "recovery.signal").replace(destination.into / "standby.signal")
         unlock(destination)
-        destination.mark({**record, "finished": True, "finished_at": deps.clock.now().isoformat()})
+        preparation.finish(deps.clock.now())
     return plan
 
 

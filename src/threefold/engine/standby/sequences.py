@@ -10,7 +10,8 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.folder.marker import read_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server import copied_sequences, unlogged_sequences
@@ -60,5 +61,5 @@ def _unwritten_files(data_dir: Path) -> dict[int, set[int]] | None:
 
 def _replay_start(data_dir: Path) -> Lsn:
     """Read where the standby began to replay. The marker has that for a former primary that was not rebuilt."""
-    demoted_at = (read_marker(data_dir) or {}).get("replay_start")
-    return Lsn.parse(demoted_at) if demoted_at else copied_sequences.replay_start(data_dir)
+    demoted_at = read_marker(data_dir).replay_start
+    return copied_sequences.replay_start(data_dir) if demoted_at is None else demoted_at

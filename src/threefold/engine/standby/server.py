@@ -12,13 +12,14 @@ from typing import Final
 import psutil
 
 from threefold.engine.recover.conf_files import overrides
-from threefold.engine.recover.folder.destination import disk_errors, read_marker, write_durably
+from threefold.engine.recover.folder.marker import read_marker
+from threefold.engine.recover.folder.writing import disk_errors, write_durably
 from threefold.engine.recover.replay.start import recovery_error, wait_until_open
 from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.recover.wal.uncommitted import statement
 from threefold.engine.standby.differences import SOCKETS, differences, fit_to_machine, local_overrides, primary_settings
-from threefold.engine.standby.folder import missing_wal, port_of_running, repeated_copy, update_marker
+from threefold.engine.standby.folder import editing_standby, missing_wal, port_of_running, repeated_copy
 from threefold.engine.standby.position import StandbyPosition, StandbyQueries
 from threefold.engine.standby.replay import STALL_S, NotReplaying, RepeatsCopy, ReplayFails, ReplayWatch
 from threefold.engine.standby.settings import SYNCHRONOUS_STANDBY_NAMES, standby_overrides, with_larger_wal_keep_size
@@ -292,13 +293,14 @@ class StandbyRunner:
             )
         newest, changed = await asyncio.to_thread(place_tablespaces, self.data_dir, size, self.server.account)
         if newest > self.tablespace_at:
-            update_marker(self.data_dir, tablespace_at=int(newest))
+            with editing_standby(self.data_dir) as marker:
+                marker.tablespace_at = int(newest)
         return changed
 
     @property
     def tablespace_at(self) -> int:
         """Return the LSN of the last CREATE TABLESPACE that was prepared for this standby, or 0."""
-        return int((read_marker(self.data_dir) or {}).get("tablespace_at", 0))
+        return read_marker(self.data_dir).tablespace_at
 
     async def dropped_tablespaces(self) -> dict[int, Path]:
         """Find the tablespaces that are dropped but still have a link, and return their folders by OID.

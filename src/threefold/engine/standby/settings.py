@@ -18,9 +18,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from threefold.engine.health.commit_rules import wanted_standby_names
+from threefold.engine.recover.folder.marker import Marker
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records
@@ -127,7 +128,7 @@ class FolderState:
 
     path: Path
     empty: bool
-    marker: Mapping[str, Any] | None
+    marker: Marker
     postgres: bool
     signal: bool
     running: int | None
@@ -135,7 +136,7 @@ class FolderState:
     @property
     def ours(self) -> bool:
         """Tell whether the folder has a complete standby that `Standby` has created, also from a former primary."""
-        return self.signal and self.marker is not None and bool(self.marker.get("standby"))
+        return self.signal and self.marker.standby
 
 
 def choose_action(found: FolderState, *, rebuild: bool) -> FolderAction:
@@ -144,14 +145,14 @@ def choose_action(found: FolderState, *, rebuild: bool) -> FolderAction:
     ``rebuild`` asks for the existing database to be replaced, which is required for one that is no standby of
     Threefold. Raises Refused if the action would delete data without permission.
     """
-    if found.empty or (found.marker is not None and found.marker.get("finished") is False):
+    if found.empty or found.marker.is_unfinished:
         return FolderAction.RESTORE
     if not found.postgres:
         raise Refused(
             f"{found.path} is not empty, and it is not a PostgreSQL data folder",
             hint="name another folder for the standby; nothing was changed",
         )
-    if found.ours and found.marker is not None and not rebuild and not found.marker.get("foreign"):
+    if found.ours and not rebuild and not found.marker.foreign:
         return FolderAction.KEEP
     if not found.ours and not rebuild:
         raise Refused(

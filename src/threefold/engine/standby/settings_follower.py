@@ -7,7 +7,8 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import effective
-from threefold.engine.recover.folder.destination import disk_errors, read_marker
+from threefold.engine.recover.folder.marker import read_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.settings.recorded_settings import record_after
 from threefold.engine.recover.settings.server_files import adapt_standby_files, carry_over
@@ -19,7 +20,7 @@ from threefold.engine.standby.differences import (
     own_paths_changed,
     primary_settings,
 )
-from threefold.engine.standby.folder import allow_login, noting_reductions, reduce_again, update_marker
+from threefold.engine.standby.folder import allow_login, editing_standby, noting_reductions, reduce_again
 from threefold.engine.standby.machine_fit import MachineFit
 from threefold.engine.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -48,7 +49,8 @@ class SettingsFollower:
             with keeping_notes(self._data_dir, self._deps.progress) as notes, noting_reductions(self._data_dir):
                 await adapt_standby_files(self._data_dir, self._runner.server, notes, self._runner.settings)
             allow_login(self._data_dir, self._runner.place.login)
-            update_marker(self._data_dir, adapted=True)
+            with editing_standby(self._data_dir) as marker:
+                marker.adapted = True
         await self.machine.assess(self._runner)
 
     async def read_newer(self, log: OpenLog | None = None, fenced: Extent | None = None) -> NewerSettings:
@@ -71,7 +73,7 @@ class SettingsFollower:
     @property
     def _settings_document(self) -> str:
         """Return the name of the stored document of settings that the standby has adopted last, or ""."""
-        return str((read_marker(self._data_dir) or {}).get("settings", ""))
+        return read_marker(self._data_dir).settings
 
     async def adopt(self, record: NewerSettings) -> bool:
         """Put the primary's newer settings in force on the standby, and return whether that needed a restart.
@@ -92,7 +94,8 @@ class SettingsFollower:
                 trouble = error
         if restart:
             self._deps.progress.note("restarting the standby with the primary's new settings")
-            update_marker(self._data_dir, adapted=False)
+            with editing_standby(self._data_dir) as marker:
+                marker.adapted = False
             await self._runner.stop()
             await self.adapt()
             await self._runner.launch()
@@ -111,7 +114,9 @@ class SettingsFollower:
                 allow_login(self._data_dir, self._runner.place.login)
             reduce_again(self._data_dir)
             changed = {name for name, _ in in_force.items() ^ effective(self._data_dir).items()}
-            update_marker(self._data_dir, settings=record.document, recorded=True)
+            with editing_standby(self._data_dir) as marker:
+                marker.settings = record.document
+                marker.recorded = True
             if own_paths_changed(self._data_dir, before):
                 changed.add(SOCKETS)  # this forces a restart, at which the paths are chosen again
         self._runner.server.reload()

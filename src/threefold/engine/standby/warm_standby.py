@@ -18,11 +18,12 @@ import asyncio
 import dataclasses
 from pathlib import Path
 
-from threefold.engine.recover.folder.destination import MARKER, disk_errors, read_marker, write_durably
+from threefold.engine.recover.folder.marker import MARKER_DRAFT, MachineComparison, read_marker
+from threefold.engine.recover.folder.writing import disk_errors, write_durably
 from threefold.engine.recover.settings.configure import write_files
 from threefold.engine.standby.copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.engine.standby.differences import keeping_notes, own_settings
-from threefold.engine.standby.folder import update_marker
+from threefold.engine.standby.folder import editing_standby
 from threefold.engine.standby.log_feeder import LogFeeder
 from threefold.engine.standby.promotion import Promotion
 from threefold.engine.standby.rejoin import why_rebuild_needed
@@ -66,7 +67,7 @@ class Standby:
         found = self._inspect()
         match choose_action(found, rebuild=rebuild):
             case FolderAction.KEEP:
-                if (found.marker or {}).get("adapted") is False:
+                if found.marker.adapted is False:
                     await self.settings.adapt()
                 await self.settings.machine.assess(self.runner)
                 return Prepared("kept")
@@ -90,7 +91,7 @@ class Standby:
         are lost: they were never confirmed to a client, or else `make_copy` refuses.
         """
         found = self._inspect()
-        if found.ours or found.empty or not found.postgres or (found.marker or {}).get("finished") is False:
+        if found.ours or found.empty or not found.postgres or found.marker.is_unfinished:
             return await self.prepare()
         if found.running is not None:
             raise Refused(
@@ -106,13 +107,17 @@ class Standby:
             return Prepared(made.how, made.snapshot, made.bytes_needed, made.bytes_fetched, why)
         record = None if (self.data_dir / "postgresql.conf").exists() else await newest_record(self._deps)
         with disk_errors(self.data_dir):
-            update_marker(
-                self.data_dir, foreign="", adapted=False, notes=[], machine={}, replay_start=str(control.checkpoint)
-            )
+            with editing_standby(self.data_dir) as marker:
+                marker.foreign = ""
+                marker.adapted = False
+                marker.notes = []
+                marker.machine = MachineComparison()
+                marker.replay_start = control.checkpoint
             if record is not None:
                 with keeping_notes(self.data_dir, self._deps.progress) as notes:
                     write_files(self.data_dir, notes, record)
-            update_marker(self.data_dir, own_settings=own_settings(self.data_dir))
+            with editing_standby(self.data_dir) as marker:
+                marker.own_settings = own_settings(self.data_dir)
             self.runner.write_overrides(standby_overrides(control.limits, control.segment_size, follow=""))
             write_durably(self.data_dir / "standby.signal", "")
         self.runner.forget_replay()
@@ -143,7 +148,7 @@ def inspect_folder(folder: Path) -> FolderState:
     """Look at what a data folder contains, without asking whether a server runs on it."""
     return FolderState(
         folder,
-        empty=not folder.is_dir() or not any(path.name != f"{MARKER}.new" for path in folder.iterdir()),
+        empty=not folder.is_dir() or not any(path.name != MARKER_DRAFT for path in folder.iterdir()),
         marker=read_marker(folder),
         postgres=major_of(folder) is not None and (folder / "global").is_dir(),
         signal=(folder / "standby.signal").exists(),

@@ -18,7 +18,7 @@ import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.request import ServerOptions
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.operations.drill.sandbox import Sandbox

@@ -12,8 +12,8 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
-from threefold.engine.recover.folder.destination import write_durably
 from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.kernel.errors import BadInput, Refused
 from threefold.operations.drill.result import Check, DrillResult
 

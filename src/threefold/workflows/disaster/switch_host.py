@@ -9,7 +9,8 @@ from pathlib import Path
 
 from threefold.assembly.bootstrap.components import agent_lock
 from threefold.assembly.settings.sections import Site
-from threefold.engine.recover.folder.destination import existing_parent, read_marker
+from threefold.engine.recover.folder.destination import existing_parent
+from threefold.engine.recover.folder.marker import read_marker
 from threefold.kernel.disk.file_lock import is_locked
 
 
@@ -49,9 +50,9 @@ def is_carried_out_here(site: Site) -> bool:
 
 
 def _is_empty_or_standby(folder: Path) -> bool:
-    marker = read_marker(folder) or {}
-    if marker.get("standby"):
-        return marker.get("finished") is False or (folder / "standby.signal").exists()
+    marker = read_marker(folder)
+    if marker.standby:
+        return marker.is_unfinished or (folder / "standby.signal").exists()
     return not folder.exists() or not any(folder.iterdir())
 
 

@@ -18,7 +18,7 @@ from threefold.engine.failover.switching.expected_time import Expected, expected
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import Active
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
-from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.standby.settings import choose_action
 from threefold.engine.standby.warm_standby import inspect_folder
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable

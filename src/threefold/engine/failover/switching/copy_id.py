@@ -9,15 +9,13 @@ Later, an upgrade or a recovery may replace that folder. So the agent compares i
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
 
 from threefold.engine.failover.switching.steps import Switch
-from threefold.engine.recover.folder.destination import disk_errors, read_marker
-from threefold.engine.standby.folder import update_marker
+from threefold.engine.recover.folder.marker import read_marker
+from threefold.engine.recover.folder.writing import disk_errors
+from threefold.engine.standby.folder import editing_standby
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.postgres.server.control import system_identifier_of
-
-_KEY: Final = "copy_id"
 
 
 def mark_copy(data_dir: Path, switch: Switch, new_id: str) -> str:
@@ -29,8 +27,8 @@ def mark_copy(data_dir: Path, switch: Switch, new_id: str) -> str:
     prefix, found = f"{switch.number}-", _read_id(data_dir)
     if found.startswith(prefix):
         return found
-    with disk_errors(data_dir):
-        update_marker(data_dir, **{_KEY: prefix + new_id})
+    with disk_errors(data_dir), editing_standby(data_dir) as marker:
+        marker.copy_id = prefix + new_id
     return prefix + new_id
 
 
@@ -61,7 +59,7 @@ def require_current(data_dir: Path, site: str, *, system: int, timeline: int) ->
         hint = f"after pg_upgrade: threefold upgrade accept; otherwise {hint}"
     elif own < timeline:
         why = f"it is on timeline {own}, and the site on {timeline}"
-    elif own > timeline and (read_marker(data_dir) or {}).get("isolated"):
+    elif own > timeline and read_marker(data_dir).isolated:
         why = "it is an isolated copy"
     else:
         return
@@ -71,6 +69,6 @@ def require_current(data_dir: Path, site: str, *, system: int, timeline: int) ->
 def _read_id(data_dir: Path) -> str:
     """Return the id that a switch has written to the folder's marker, or "" if there is none or it is unreadable."""
     try:
-        return str((read_marker(data_dir) or {}).get(_KEY, ""))
+        return read_marker(data_dir).copy_id
     except OSError:
         return ""

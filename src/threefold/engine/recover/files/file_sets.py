@@ -13,10 +13,8 @@ from pathlib import Path
 
 from threefold.engine.files.restoring.doubts import Doubts
 from threefold.engine.files.restoring.restore import Restored
-from threefold.engine.recover.folder.destination import (
-    existing_parent,
-    read_marker,
-)
+from threefold.engine.recover.folder.destination import existing_parent
+from threefold.engine.recover.folder.marker import read_marker
 from threefold.engine.recover.plan.targets import Target
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.storage.files.objects import Unstored
@@ -135,6 +133,7 @@ def only_files_remain(data_dir: Path, target: Target, *, reuse: bool = False) ->
     With ``reuse``, only a recovery that had --reuse too counts. The database of any other gets replaced.
     """
     with suppress(OSError):
-        pending = (read_marker(data_dir) or {}).get("files") or {}
-        return pending.get("target") == str(target) and (not reuse or bool(pending.get("reuse")))
+        pending = read_marker(data_dir).files
+        if pending and pending.target == str(target):
+            return pending.reuse or not reuse
     return False

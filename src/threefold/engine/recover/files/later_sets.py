@@ -15,7 +15,7 @@ from pathlib import Path
 from threefold.engine.files.later import bringing as later_restore
 from threefold.engine.files.later.record import RecordWriter, State, read_state
 from threefold.engine.files.restoring.restore import Existing, Restored, restore_files
-from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import AsyncExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from threefold.engine.files.later.placing import can_place_in
 from threefold.engine.files.later.record import remove_record
@@ -33,13 +33,9 @@ from threefold.engine.files.sources.source import excluding
 from threefold.engine.files.sources.volumes import ends_with_container, is_volume
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse
 from threefold.engine.recover.files.later_sets import LaterSets, has_usable_root
-from threefold.engine.recover.folder.destination import (
-    Destination,
-    disk_errors,
-    existing_parent,
-    read_marker,
-    shown_path,
-)
+from threefold.engine.recover.folder.destination import existing_parent, shown_path
+from threefold.engine.recover.folder.marker import PendingFiles, editing_marker, read_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.reuse.old_sets import inside, set_aside_differing
 from threefold.engine.recover.reuse.other_files import aside_folder
 from threefold.kernel.clock import Clock
@@ -120,14 +116,7 @@ def _keeping_error(found: RecoveredSet) -> Iterator[None]:
 class _FilesRecovery:
     """Carries out the steps of restoring the sets, and keeps their state in the data folder's marker.
 
-    An interrupted recovery continues from that state, which has these lists of paths:
-
-    - ``taken`` has each path that this recovery has taken, with the name of its set.
-    - ``occupied`` has the taken paths whose differing files are not set aside yet.
-    - ``merged`` has those that keep their other files.
-    - ``later`` has those whose files follow the application's start.
-    - ``done`` has those whose restore has ended.
-    - ``selections`` has each path whose restore has begun, with a digest of the files that were chosen then.
+    An interrupted recovery continues from that state, the marker's `PendingFiles`.
     """
 
     def __init__(
@@ -137,18 +126,16 @@ class _FilesRecovery:
         self._request, self._progress, self._now, self._read_catalogue = request, progress, now, read
         self._aside = aside_folder(request.data_dir, now) / "files"
         self._compared: set[str] = set()
-        self._marker = read_marker(request.data_dir) or {}
-        empty: dict[str, Any] = {"taken": {}, "done": [], "occupied": [], "merged": [], "later": [], "selections": {}}
-        self._record: dict[str, Any] = empty | self._marker["files"]
-        self._moment = parse_moment(self._record["moment"])
+        self._marker = read_marker(request.data_dir)
+        self._record = self._marker.required_files()
+        self._moment = parse_moment(self._record.moment)
         self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
-        recovery = self._record.get("recovery", "")
-        self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command, recovery)
+        self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command, self._record.recovery)
 
     @property
     def has_later_sets(self) -> bool:
         """Tell whether an earlier run of this recovery has let a set follow the application's start."""
-        return bool(self._record["later"])
+        return bool(self._record.later)
 
     async def restore_all(
         self, sets: Sequence[RecoveredSet], outlines: Mapping[str, Awaitable[Catalogue | None]]
@@ -198,18 +185,18 @@ class _FilesRecovery:
         large = [each for each in sets if each.into and each.name not in self._catalogues]
         for each in large:
             path = str(each.into)
-            is_fresh = path == each.original and not each.resumed and path not in record["occupied"] + record["merged"]
+            is_fresh = path == each.original and not each.resumed and path not in record.occupied + record.merged
             is_inner = any(Path(other.original) in Path(path).parents for other in large)
             if is_fresh and not is_inner and can_place_in(existing_parent(Path(path))):
-                record["later"].append(path)
+                record.later.append(path)
                 self._save(record)
-            elif path == each.original and path not in record["later"] + record["done"]:
+            elif path == each.original and path not in record.later + record.done:
                 self._progress.note(
                     f"{each.name} is restored before the start: its path has files, is in another set, or is on a "
                     "file system that cannot move a file without replacing one"
                 )
         for each in sets:
-            each.follows = str(each.into) in record["later"] and str(each.into) not in record["done"]
+            each.follows = str(each.into) in record.later and str(each.into) not in record.done
 
     async def fill(self, found: RecoveredSet) -> None:
         """Restore the files of a set that follows the application's start; do nothing for any other set."""
@@ -252,21 +239,21 @@ class _FilesRecovery:
         """
         root = next(catalogue.select(self._moment))
         kind = Kind.FOLDER if root.version.path else root.version.kind
-        taken = self._record["taken"]
+        taken = self._record.taken
         obstacles: list[str] = []
-        begun = [Path(path) for path in self._record["later"] if taken.get(path) == found.name]
+        begun = [Path(path) for path in self._record.later if taken.get(path) == found.name]
         for path in begun or self._request.candidates(found):
             found.resumed = taken.get(str(path)) == found.name
             why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
             if why in {_EXISTS, _NOT_EMPTY} and (reuse := self._request.reuse):
                 why = self._why_not_reused(found, path, reuse) if path.is_dir() == (kind is Kind.FOLDER) else why
-                self._record["occupied"] += [] if why else [str(path)]
+                self._record.occupied += [] if why else [str(path)]
             elif why in {_EXISTS, _NOT_EMPTY} and path.is_dir() == (kind is Kind.FOLDER) and self._must_stay(path):
                 why = ""
-                self._record["merged"].append(str(path))
+                self._record.merged.append(str(path))
                 # Otherwise the different files stay and are named: they may be newer than those of the stores.
                 if not found.incomplete and (kind is Kind.FOLDER or self._can_keep_aside()):
-                    self._record["occupied"].append(str(path))
+                    self._record.occupied.append(str(path))
             if found.resumed or not why:
                 found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
                 taken[str(path)] = found.name
@@ -314,16 +301,16 @@ class _FilesRecovery:
 
         This is done once, and only for a path that had files when it was taken.
         """
-        if found.into is None or str(found.into) not in self._record["occupied"]:
+        if found.into is None or str(found.into) not in self._record.occupied:
             return
-        reuse, merged = self._request.reuse, str(found.into) in self._record["merged"]
+        reuse, merged = self._request.reuse, str(found.into) in self._record.merged
         if reuse is None and not merged:
             raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
         root, aside = found.into.resolve(), self._aside / found.name
         if root.is_dir() and not self._can_keep_aside():
             aside = root / _ASIDE_IN_SET / self._aside.parent.name
         patterns = excluding(reuse.exclude.get(found.name, ()) if reuse else ())
-        sets = map(Path, (*self._record["taken"], *self._request.configured.values()))
+        sets = map(Path, (*self._record.taken, *self._request.configured.values()))
         untouched = inside(root, (*sets, *self._own_folders(), root / _ASIDE_IN_SET))
         with disk_errors(root):
             moved = await set_aside_differing(
@@ -333,7 +320,7 @@ class _FilesRecovery:
                 excluded=lambda name: name in untouched or patterns(name),
                 keep_others=merged,
                 aside=aside,
-                recovered=datetime.fromisoformat(self._marker["finished_at"]),
+                recovered=datetime.fromisoformat(self._marker.finished_at),
                 progress=self._progress,
                 links=self._links(found, root, catalogue),
             )
@@ -341,7 +328,7 @@ class _FilesRecovery:
             kind = "different file" if merged else "later or different file"
             found.notes.append(f"moved {plural(moved, kind)} to {shown_path(str(aside))}")
         self._compared.add(found.name)
-        self._record["occupied"].remove(str(found.into))
+        self._record.occupied.remove(str(found.into))
         self._save(self._record)
 
     async def restore(self, found: RecoveredSet, catalogue: Catalogue) -> None:
@@ -349,7 +336,7 @@ class _FilesRecovery:
         if found.into is None or found.error:
             return
         await self._check_selection(found, catalogue)
-        if str(found.into) in self._record["done"] and found.into.exists():
+        if str(found.into) in self._record.done and found.into.exists():
             found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment)
             await asyncio.to_thread(_remove_record, found.into)
             return
@@ -358,7 +345,7 @@ class _FilesRecovery:
                 found.into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         guessed = self._has_unknown_parent(found.into, catalogue)
         chosen = catalogue.select(self._moment)
-        is_first_merge = str(found.into) in self._record["merged"] and not found.resumed
+        is_first_merge = str(found.into) in self._record.merged and not found.resumed
         existing = Existing.ADOPT if found.name in self._compared or is_first_merge else Existing.RESUME
         found.restored = await restore_files(
             catalogue.stores,
@@ -378,7 +365,7 @@ class _FilesRecovery:
     async def _check_selection(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         """Report if an earlier run chose other files for the set. They stay, because the user may have changed them."""
         digest = await asyncio.to_thread(_selection_digest, catalogue, self._moment)
-        found.superseded = self._record["selections"].setdefault(str(found.into), digest) != digest
+        found.superseded = self._record.selections.setdefault(str(found.into), digest) != digest
         self._save(self._record)
         if found.superseded:
             found.notes.append("files may be missing or outdated: the stores have got newer ones since the earlier run")
@@ -392,13 +379,13 @@ class _FilesRecovery:
         found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=done.files)
         found.notes += done.notes(has_option=True)
         if found.into and found.written:
-            self._record["done"].append(str(found.into))
+            self._record.done.append(str(found.into))
             self._save(self._record)
             await asyncio.to_thread(_remove_record, found.into)
 
     def _has_unknown_parent(self, path: Path, catalogue: Catalogue) -> bool:
         """Decide whether restoring a set to ``path`` creates a parent folder whose owner and mode are not stored."""
-        in_a_set = any(str(each) in self._record["taken"] for each in path.parents)
+        in_a_set = any(str(each) in self._record.taken for each in path.parents)
         is_stored = in_a_set or is_recorded(path.parent, catalogue.summary.parents)
         return not is_stored and not os.path.lexists(path.parent)
 
@@ -408,9 +395,7 @@ class _FilesRecovery:
         These are the links that the settings follow, and that the application's own folder still has. A restored link
         is not among them.
         """
-        is_own = str(found.into) == found.original and (
-            self._request.reuse or str(found.into) in self._record["merged"]
-        )
+        is_own = str(found.into) == found.original and (self._request.reuse or str(found.into) in self._record.merged)
         links = followed_folders(root, self._request.follow.get(found.name, ()) if is_own else ())
         return stored_as_folders(catalogue, self._moment, links)
 
@@ -429,10 +414,10 @@ class _FilesRecovery:
                 os.chown(folder, owners.pop(), -1)
         self._save(None)
 
-    def _save(self, record: Mapping[str, Any] | None) -> None:
+    def _save(self, record: PendingFiles | None) -> None:
         """Write the state of the files' recovery into the data folder's marker; None says that nothing remains."""
-        with disk_errors(self._request.data_dir):
-            Destination(self._request.data_dir, {}).amend_marker(files=record)
+        with disk_errors(self._request.data_dir), editing_marker(self._request.data_dir) as marker:
+            marker.files = record
 
 
 def _selection_digest(catalogue: Catalogue, moment: Moment) -> str:

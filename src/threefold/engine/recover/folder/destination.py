@@ -13,30 +13,27 @@ it, a base backup of the recovered server would contain them twice.
 
 from __future__ import annotations
 
-import errno
-import json
-import locale
 import os
 import shlex
 import shutil
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from threefold.engine.files.sources.volumes import ends_with_container
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS, PROMOTED, REPLAYING
-from threefold.kernel.disk.atomic_file import owner_of, replace_file
+from threefold.engine.recover.folder.marker import MARKER, MARKER_DRAFT, Marker, read_marker, write_marker
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.kernel.disk.folders import sync_folder
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import Account, find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import chown_tree
 from threefold.storage.vault.manifest import Manifest, Tablespace
 
-MARKER: Final = "threefold-recovery.json"
 # tablespace_map is in every backup, but its links lead to the old machine; the recovery creates its own. standby.signal
 # is in the backup of a standby: it overrides recovery.signal, and the server would never be promoted. The last
 # three remain from a recovery that Patroni has started, and would replace newer settings.
@@ -106,7 +103,7 @@ class Destination:
         """Check, record in the marker, create and link the folders that are not among the ``claimed`` ones yet."""
         self.check_roots(claimed=claimed)
         with disk_errors(self.into):
-            self._create(self._record())
+            self._create(read_marker(self.into))
             self.link()
 
     def path(self, name: str) -> Path | None:
@@ -181,8 +178,8 @@ class Destination:
             for tree in root.glob("PG_*") if root in self.tablespaces.values() else [root]:
                 chown_tree(tree, owner)
 
-    def claim(self, record: Mapping[str, Any], *, rebuild: bool = False) -> bool:
-        """Take the folders for a recovery: check them, write ``record`` into the marker, and create missing ones.
+    def claim(self, marker: Marker, *, rebuild: bool = False) -> bool:
+        """Take the folders for a recovery: check them, write ``marker`` as unfinished, and create missing ones.
 
         Returns True if the folders have files to continue from: those of an unfinished recovery, or of a rebuilt
         database. Afterwards no server can start on them until `release`.
@@ -196,8 +193,8 @@ class Destination:
             self.into.chmod(0o700)
             if not rebuild:  # in a rebuild, the existing database is changed only after the marker is written
                 self.withhold()
-            self._drop_unused(_claimed(self._record()) - set(self.roots()))
-            self._create(record)
+            self._drop_unused(read_marker(self.into).claimed_folders() - set(self.roots()))
+            self._create(marker)
             self.withhold()
         return ours
 
@@ -214,13 +211,13 @@ class Destination:
             if folder.parent == _sibling(self.into) and folder.is_dir():
                 shutil.rmtree(folder)
 
-    def _create(self, record: Mapping[str, Any]) -> None:
+    def _create(self, marker: Marker) -> None:
         """Write the marker of an unfinished recovery, and create the folders for the tablespaces and the WAL.
 
         The marker comes first, because it names the other folders.
         """
         spaces = [str(path) for path in self.tablespaces.values()]
-        self.mark({**record, "finished": False, "tablespaces": spaces, "wal": str(self.wal or "")})
+        write_marker(self.into, replace(marker, finished=False, tablespaces=spaces, wal=str(self.wal or "")))
         for root in self.links().values():
             _make_folder(root)
 
@@ -231,7 +228,7 @@ class Destination:
         are not usable.
         """
         ours = rebuild or self._unfinished()
-        claimed = self.roots() if rebuild else [self.into, *_claimed(self._record())]
+        claimed = self.roots() if rebuild else [self.into, *read_marker(self.into).claimed_folders()]
         self.check_roots(claimed=set(claimed) if ours else set())
         return ours
 
@@ -244,13 +241,12 @@ class Destination:
         for root in self.roots():
             if root.exists() and not root.is_dir():
                 raise Refused(f"{root} is not a folder", hint="name a new or an empty folder")
-            # A recovery that was killed while it wrote its first marker leaves only the temporary file.
-            found = next((each.name for each in _listed(root) if each.name != f"{MARKER}.new"), None)
+            found = next((each.name for each in _listed(root) if each.name != MARKER_DRAFT), None)
             if root not in claimed and found is not None:
                 if root == self.into and self.reusable:
                     self._refuse_running_result()
                 hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
-                if root == self.into and self._record().get("finished") and (root / "backup_label").exists():
+                if root == self.into and read_marker(self.into).finished and (root / "backup_label").exists():
                     hint = f"start this finished recovery with `{_start_command(root)}`, or {hint}"
                 elif root == self.into and self.reusable and (root / "PG_VERSION").exists():
                     hint += ", or replace this database with recover --reuse"
@@ -276,13 +272,13 @@ class Destination:
 
         This tells a person who repeats a finished command that it has succeeded.
         """
-        record = self._record()
-        if not record.get("finished_at") or record.get("files") or not postmaster_of(self.into):
+        marker = read_marker(self.into)
+        if not marker.finished_at or marker.files or not postmaster_of(self.into):
             return
         protect = "if it is not protected yet, `threefold up` or `threefold protect` comes next"
         raise Refused(
             f"{self.into} is not empty: its recovery has finished, and the database is running",
-            hint=f"{'it is an isolated copy' if record.get('isolated') else protect}. To recover again, name a new "
+            hint=f"{'it is an isolated copy' if marker.isolated else protect}. To recover again, name a new "
             "folder, or stop this database and add --reuse; it was not changed",
         )
 
@@ -293,14 +289,6 @@ class Destination:
         """
         if ends_with_container(folder) and not ends_with_container(self.into):
             raise BadInput(f"{folder} is in no volume, so its files would be lost with this container", hint=hint)
-
-    def mark(self, record: Mapping[str, Any]) -> None:
-        """Replace the content of the folder's marker file by ``record``, durably."""
-        write_durably(self.into / MARKER, f"{json.dumps(record, indent=1)}\n")
-
-    def amend_marker(self, **fields: Any) -> None:
-        """Set these fields in the folder's marker file, and keep its other fields."""
-        self.mark({**self._record(), **fields})
 
     def space_needed(self, manifest: Manifest, wal_bytes: int) -> Mapping[Path, int]:
         """Return how many bytes a new recovery of this snapshot and its WAL writes into each of the `roots`."""
@@ -337,38 +325,10 @@ class Destination:
 
         Raises Refused if it has one, and a server is running on it.
         """
-        if self._record().get("finished") is not False:
+        if not read_marker(self.into).is_unfinished:
             return False
         refuse_running(self.into)
         return True
-
-    def _record(self) -> dict[str, Any]:
-        """Return the content of the folder's marker file, which is empty if there is none."""
-        return read_marker(self.into) or {}
-
-
-def read_marker(into: Path) -> dict[str, Any] | None:
-    """Read the marker file, in which a recovery or a standby keeps the state of its data folder.
-
-    Returns None if the folder has no marker, and an empty dictionary if the marker is invalid.
-    """
-    try:
-        record = json.loads((into / MARKER).read_text())
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except ValueError:
-        return {}  # not written by this program, which replaces the marker atomically
-    return record if isinstance(record, dict) else {}
-
-
-def _claimed(record: Mapping[str, Any]) -> set[Path]:
-    """Return the folders outside the data folder that the marker of an unfinished recovery names as its own.
-
-    They were empty when the recovery took them, or belonged to the server that it replaces.
-    """
-    reused = record.get("reused", {}).get("tablespaces", {}).values()
-    folders = [*record.get("tablespaces", ()), *reused, record.get("wal")] if record.get("finished") is False else []
-    return {Path(folder) for folder in folders if folder}
 
 
 def _make_folder(folder: Path) -> None:
@@ -413,36 +373,6 @@ def refuse_running(data_dir: Path) -> None:
             f"PostgreSQL is running in {data_dir}, process {running.pid}",
             hint=f"stop its service; without one, as after an interrupted recovery: kill -INT {running.pid}",
         )
-
-
-def write_durably(path: Path, content: str | bytes) -> None:
-    """Create or replace a file atomically and sync it to disk. An existing file keeps its owner."""
-    owner = owner_of(path) if os.geteuid() == 0 else None  # PostgreSQL's user has to be able to read the new file
-    # As `Path.read_text` has decoded it, so that the bytes of PostgreSQL's settings survive in any locale.
-    encoding = locale.getpreferredencoding(do_setlocale=False)
-    body = content.encode(encoding, errors="surrogateescape") if isinstance(content, str) else content
-    draft_name = f"{path.name}.new"  # the checks for an empty folder know this name
-    replace_file(path, body, owner=owner, draft_name=draft_name)
-
-
-@contextmanager
-def disk_errors(folder: Path) -> Iterator[None]:
-    """Turn an OSError in the block into an error for the user, with a hint.
-
-    A full disk gives Unavailable, and anything else BadInput. ``folder`` is named in the message.
-    """
-    try:
-        yield
-    except OSError as error:
-        if error.errno in {errno.ENOSPC, errno.EDQUOT}:
-            raise Unavailable(
-                f"the disk of {folder} is full",
-                hint="free disk space and run the same command again: it continues where it stopped; or delete the "
-                "folder",
-            ) from None
-        raise BadInput(
-            f"cannot write {error.filename or folder}: {error.strerror}", hint="check the folder and its permissions"
-        ) from None
 
 
 def _start_command(folder: Path) -> str:

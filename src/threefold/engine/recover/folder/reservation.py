@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.conf_files.overrides import PROMOTED
-from threefold.engine.recover.folder.destination import disk_errors, write_durably
+from threefold.engine.recover.folder.writing import disk_errors, write_durably
 from threefold.storage.vault.server_record import CONF
 
 _AUTO_CONF: Final = "postgresql.auto.conf"

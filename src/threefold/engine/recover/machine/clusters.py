@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import of_file, parse
-from threefold.engine.recover.folder.destination import MARKER
+from threefold.engine.recover.folder.marker import has_marker
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.user_shell import calling_shell
 from threefold.postgres.server.postmaster import postmaster_of
@@ -75,7 +75,7 @@ class Cluster:
         """
         with suppress(OSError):
             base = self.data_dir / "base"
-            has_more = any((self.data_dir / "pg_tblspc").iterdir()) or (self.data_dir / MARKER).exists()
+            has_more = any((self.data_dir / "pg_tblspc").iterdir()) or has_marker(self.data_dir)
             if has_more or {each.name for each in base.iterdir()} - _DATABASES_OF_INITDB:
                 return False
             return all(int(each.name) < _FIRST_USER_OID for each in base.glob("*/*") if each.name.isdecimal())

@@ -8,7 +8,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 
-from threefold.engine.recover.folder.destination import Destination, existing_parent, read_marker
+from threefold.engine.recover.folder.destination import Destination, existing_parent
+from threefold.engine.recover.folder.marker import read_marker, write_marker
 from threefold.engine.recover.folder.reservation import is_reserved
 from threefold.engine.recover.machine.addresses import check_addresses
 from threefold.kernel.disk.file_lock import try_lock
@@ -81,12 +82,12 @@ def was_used(into: Path) -> bool:
     """
     if is_reserved(into):
         return False
-    record = read_marker(into) or {}
-    if "replay_end" not in record:  # Without this field, only the folder of an earlier release has a control file.
+    marker = read_marker(into)
+    if marker.replay_end is None:  # Without this field, only the folder of an earlier release has a control file.
         started = (into / "global" / "pg_control").exists() and not (into / "backup_label").exists()
-        return started and "wal" not in record and not (into / "recovery.signal").exists()
-    end = Lsn.parse(record["replay_end"])
-    size = record["segment_size"]
+        return started and marker.wal is None and not (into / "recovery.signal").exists()
+    end = marker.replay_end
+    size = marker.segment_size
     starts = {path: parse_segment_name(path.name, size)[1] * size for path in (into / "pg_wal").glob("[0-9A-F]" * 24)}
     return all(start > end for start in starts.values()) or any(
         each.kind is TimedKind.COMMIT and each.start >= end
@@ -103,10 +104,12 @@ def keep_used_database(into: Path, target: str, now: datetime) -> None:
     interrupted recovery had the same ``target``, and was to restore files.
     """
     with suppress(OSError):  # the recovery's own checks report the error
-        record = read_marker(into) or {}
-        files = record.pop("files_if_used", None) or {}
-        if record.get("finished") is False and files.get("target") == target and was_used(into):
-            Destination(into, {}).mark({**record, "finished": True, "finished_at": now.isoformat(), "files": files})
+        marker = read_marker(into)
+        files = marker.files_if_used
+        if marker.is_unfinished and files and files.target == target and was_used(into):
+            marker.files = files
+            marker.files_if_used = None
+            write_marker(into, marker.finished_copy(now))
 
 
 def inaccessible_parent(user: Account, into: Path) -> Path | None:

@@ -13,7 +13,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.folder.destination import Destination, shown_path, write_durably
+from threefold.engine.recover.folder.destination import Destination, shown_path
+from threefold.engine.recover.folder.marker import editing_marker
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.plan.log import OpenLog, has_record_after
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Time
@@ -144,7 +146,9 @@ def _release_locked(replay: Replay, plan: Plan) -> None:
     sync_folder(destination.into / "pg_wal")
     write_durably(destination.into / _GUARD, _GUARD_TEXT)
     write_durably(destination.into / "recovery.signal", "")
-    destination.amend_marker(replay_end=str(stop.end), segment_size=plan.snapshot.segment_size)
+    with editing_marker(destination.into) as marker:
+        marker.replay_end = stop.end
+        marker.segment_size = plan.snapshot.segment_size
     destination.release()
 
 

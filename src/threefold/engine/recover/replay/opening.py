@@ -17,8 +17,9 @@ from functools import partial
 from typing import Final
 
 from threefold.engine.recover.conf_files.settings_files import effective
-from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.recover.folder.marker import editing_marker
 from threefold.engine.recover.folder.reservation import end_reservation, reserve
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Time
 from threefold.engine.recover.replay.completion import Replay, unlock
@@ -120,7 +121,8 @@ class Opening:
                 await check_while_stopped(destination, last_check)
             if reserves:  # the recovery's own commits must not count as a use of the folder (machine/first_checks.py)
                 control = await read_control(server.binaries, server.data_dir)
-                destination.amend_marker(replay_end=str(control.checkpoint))
+                with editing_marker(destination.into) as marker:
+                    marker.replay_end = control.checkpoint
 
         # A private replay ends with a stopped server.
         if is_private and not self.connections.isolated:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
 from threefold.engine.recover.replay.replay_control import with_identifier
 from threefold.engine.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, database_of, number_of

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS
-from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.replay.meter import ReplayMeter
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable

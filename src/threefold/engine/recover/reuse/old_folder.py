@@ -9,9 +9,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from threefold.engine.recover.folder.destination import Destination, read_marker, refuse_running
+from threefold.engine.recover.folder.destination import Destination, refuse_running
+from threefold.engine.recover.folder.marker import ReusedFolders, read_marker
 from threefold.engine.recover.machine.first_checks import was_used
 from threefold.kernel.errors import BadInput, Refused
 from threefold.postgres.binaries import major_of
@@ -39,13 +40,10 @@ class OldFolder:
         """Tell whether the old server was shut down cleanly as a primary, by the state in its control file."""
         return bool(_CONTROL.unpack_from(self.control)[1] == _SHUT_DOWN)
 
-    def record(self) -> dict[str, Any]:
-        """Return the marker's entry that names the old server's folders for its tablespaces and WAL.
-
-        The links to them change during the recovery, and the next attempt needs the same folders.
-        """
+    def record(self) -> ReusedFolders:
+        """Return the marker's entry that names the old server's folders for its tablespaces and WAL."""
         spaces = {str(oid): str(folder) for oid, folder in self.folders.tablespaces.items()}
-        return {"reused": {"tablespaces": spaces, "wal": str(self.folders.wal or "")}}
+        return ReusedFolders(tablespaces=spaces, wal=str(self.folders.wal or ""))
 
     def destination(self, planned: Destination, snapshot: Summary) -> Destination:
         """Return the ``planned`` folders of the recovery, with the old server's folders for its tablespaces and WAL.
@@ -89,15 +87,15 @@ def find_old_folder(into: Path, moved: Mapping[int, Path], *, reuse: bool) -> Ol
     """
     into = into.absolute()
     try:
-        marker = read_marker(into) or {}
-        if marker.get("finished") is False and not was_used(into):
-            if not (reused := marker.get("reused")):
+        marker = read_marker(into)
+        if marker.is_unfinished and not was_used(into):
+            if not (reused := marker.reused):
                 return None
-            spaces = {int(oid): Path(folder) for oid, folder in reused["tablespaces"].items()}
-            wal = Path(reused["wal"]) if reused["wal"] else None
+            spaces = {int(oid): Path(folder) for oid, folder in reused.tablespaces.items()}
+            wal = Path(reused.wal) if reused.wal else None
             folders = Destination(into, _staying(spaces, moved), wal)
             _refuse_running_servers(folders)  # another server may use one of these folders since the last attempt
-            return OldFolder(folders, marker["system_identifier"])
+            return OldFolder(folders, marker.system_identifier)
         return _inspect(into, moved) if reuse and into.is_dir() and any(into.iterdir()) else None
     except OSError as error:
         raise BadInput(f"cannot read {error.filename}: {error.strerror}", hint="check its permissions") from None

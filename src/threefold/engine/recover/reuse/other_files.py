@@ -17,6 +17,7 @@ from typing import Final
 
 from threefold.engine.files.restoring.sweep import Surplus, remove_surplus
 from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import MARKER
 from threefold.engine.recover.snapshot.comparison import Matches
 from threefold.storage.vault.manifest import File
 
@@ -30,7 +31,7 @@ _OF_POSTGRES: Final = re.compile(
     r"|pg_wal/(?:[0-9A-F]{8}[^/]*|(?:archive_status|summaries)/.*)"
     r"|pg_(?:commit_ts|dynshmem|logical|multixact|notify|replslot|serial|snapshots|stat|stat_tmp|subtrans|twophase"
     r"|xact)/.*"
-    r"|PG_VERSION|postmaster\.opts|current_logfiles|backup_label(?:\.old)?|\w+\.signal|threefold-recovery\.json.*"
+    rf"|PG_VERSION|postmaster\.opts|current_logfiles|backup_label(?:\.old)?|\w+\.signal|{re.escape(MARKER)}.*"
 )
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from threefold.engine.production.origin import server_of
-from threefold.engine.recover.folder.destination import Destination, read_marker
+from threefold.engine.recover.folder.marker import editing_marker, read_marker
 from threefold.engine.recover.machine.first_checks import was_used
 from threefold.engine.recover.plan.log import LogExtent, OpenLog
 from threefold.engine.recover.point.log_end import newest_commit_in
@@ -22,7 +22,7 @@ from threefold.storage.files.moment_format import parse_moment
 
 def recovered_moment(data_dir: Path) -> Moment:
     """Read the moment of a recovery whose files are unfinished from its folder's marker."""
-    return parse_moment((read_marker(data_dir) or {})["files"]["moment"])
+    return parse_moment(read_marker(data_dir).required_files().moment)
 
 
 async def has_gone_on(log: OpenLog, moment: Moment) -> bool:
@@ -50,7 +50,8 @@ def writes_log(data_dir: Path, extent: LogExtent) -> bool:
 
 def has_committed(data_dir: Path, segment_size: int) -> bool:
     """Decide whether the folder's server may have committed a transaction since its recovery. Blocks."""
-    if "replay_end" not in (read_marker(data_dir) or {}):  # an earlier build drops it when the database is complete
-        end = Lsn(recovered_moment(data_dir).end)
-        Destination(data_dir, {}).amend_marker(replay_end=str(end), segment_size=segment_size)
+    if read_marker(data_dir).replay_end is None:  # an earlier build drops it when the database is complete
+        with editing_marker(data_dir) as marker:
+            marker.replay_end = Lsn(recovered_moment(data_dir).end)
+            marker.segment_size = segment_size
     return was_used(data_dir)

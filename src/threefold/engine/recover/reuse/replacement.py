@@ -15,10 +15,11 @@ import shutil
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from threefold.engine.files.restoring.result import Listing
-from threefold.engine.recover.folder.destination import Destination, disk_errors, existing_parent
+from threefold.engine.recover.folder.destination import Destination, existing_parent
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.recording_progress import RecordingProgress
@@ -26,7 +27,8 @@ from threefold.engine.recover.reuse import other_files
 from threefold.engine.recover.reuse.old_folder import OldFolder
 from threefold.engine.recover.reuse.other_files import OldFile
 from threefold.engine.recover.snapshot.comparison import Matches, chunks_of, compare
-from threefold.engine.recover.snapshot.restore import delete_unknown_files, restore
+from threefold.engine.recover.snapshot.preparation import Preparation
+from threefold.engine.recover.snapshot.restore import delete_unknown_files
 from threefold.engine.recover.wal.stop_point import find_stop_point
 from threefold.engine.recover.wal.wal_files import BackgroundWal
 from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
@@ -47,11 +49,12 @@ _PARALLEL_READS: Final = 8
 class Replacement:
     """Replaces the database of a stopped server by a snapshot and its log, and keeps the chunks that are equal.
 
-    ``last_check`` is called just before the first change to the old database, and keeps it by raising an error.
+    ``preparation`` is one with ``rebuild``. ``last_check`` is called just before the first change to the old database,
+    and keeps it by raising an error.
     """
 
     old: OldFolder
-    destination: Destination
+    preparation: Preparation
     vault: Vault
     manifest: Manifest
     progress: RecordingProgress
@@ -59,16 +62,17 @@ class Replacement:
 
     def __post_init__(self) -> None:
         """Work out where fetched WAL is staged, where old files are set aside, and which paths the snapshot has."""
+        self.destination = self.preparation.destination
         into = self.destination.into
         self._staged = (self.destination.wal or into / "pg_wal") / "threefold-fetched"
         self._aside = other_files.aside_folder(into, self.vault.clock.now()) / "data"
         self._wanted = {path: file for file in self.manifest.files if (path := self.destination.path(file.path))}
 
-    async def place(self, plan: Plan, log: OpenLog, record: Mapping[str, Any]) -> tuple[int, Plan, list[WholeRecord]]:
+    async def place(self, plan: Plan, log: OpenLog) -> tuple[int, Plan, list[WholeRecord]]:
         """Check that the stores can complete the recovery, then replace the old database by the snapshot and log.
 
-        ``record`` is written into the marker. Returns the number of the snapshot's bytes that were fetched, the plan
-        with the end of the fetched WAL, and the records that `WalScan` has kept.
+        Returns the number of the snapshot's bytes that were fetched, the plan with the end of the fetched WAL, and the
+        records that `WalScan` has kept.
         """
         progress, destination = self.progress, self.destination
         with disk_errors(destination.into):
@@ -81,20 +85,11 @@ class Replacement:
                 if self.last_check:
                     await self.last_check()
                 with progress.phase("restore"):
-                    self._take_over(others, record)  # not in a thread, which would go on after a cancellation
+                    self._take_over(others)  # not in a thread, which would go on after a cancellation
             finally:
                 shutil.rmtree(self._staged, ignore_errors=True)
         with progress.phase("restore"):
-            fetched = await restore(
-                self.vault,
-                self.manifest,
-                destination,
-                progress,
-                resumed=False,
-                wal_bytes=0,
-                release=False,
-                matches=matches,
-            )
+            fetched = await self.preparation.restore(self.vault, self.manifest, progress, matches=matches)
         return fetched, plan, found
 
     async def _fetch_log(self, plan: Plan, log: OpenLog) -> tuple[Plan, list[WholeRecord]]:
@@ -183,7 +178,7 @@ class Replacement:
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
 
-    def _take_over(self, others: Sequence[OldFile], record: Mapping[str, Any]) -> None:
+    def _take_over(self, others: Sequence[OldFile]) -> None:
         """Give up the old database: lock it, set the ``others`` aside, write the marker, and delete the unknown files.
 
         The fetched log is then moved into pg_wal. The old server cannot start again after this.
@@ -198,7 +193,7 @@ class Replacement:
                 f"moving {plural(names.count, 'file')} that the snapshot lacks to {self._aside}: {names.names()}"
             )
             other_files.set_aside(others, self.old.folders, self._aside)
-        self.destination.claim(record, rebuild=True)
+        self.preparation.claim()
         fetched = list((self._staged / "pg_wal").iterdir())
         delete_unknown_files(self.manifest, self.destination, [*self._wanted, *fetched])
         for path in fetched:

@@ -17,7 +17,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from threefold.engine.recover.conf_files.settings_files import own_rules
-from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.server_record import HBA, IDENT, HbaRule, IdentMapping, ServerRecord

@@ -22,7 +22,7 @@ from threefold.engine.recover.conf_files.managed_files import (
     yielding_file,
 )
 from threefold.engine.recover.conf_files.settings_files import conf_lines, effective, of_file, settings_files
-from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.settings.access_rules import update_access_rules, write_access_rules
 from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.server_record import CONF, HBA, IDENT, ServerRecord, Setting, grant_rules

@@ -10,7 +10,7 @@ from typing import Final
 
 from threefold.engine.recover.conf_files import overrides
 from threefold.engine.recover.conf_files.settings_files import effective
-from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.point.protected_server import ProtectedServer
 from threefold.engine.recover.settings.configure import AUTO_CONF
 from threefold.engine.recover.settings.isolation import (

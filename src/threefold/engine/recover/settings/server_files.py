@@ -19,7 +19,7 @@ from threefold.engine.health.manager import Tool
 from threefold.engine.recover.conf_files import overrides
 from threefold.engine.recover.conf_files.managed_files import PATRONI_CACHE, tool_of, yielding_file
 from threefold.engine.recover.conf_files.settings_files import effective, of_file, trusts_local_users
-from threefold.engine.recover.folder.destination import write_durably
+from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.machine.addresses import check_addresses
 from threefold.engine.recover.settings import local_settings
 from threefold.engine.recover.settings.configure import (

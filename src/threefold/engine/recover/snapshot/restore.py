@@ -18,7 +18,9 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from threefold.engine.recover.folder.destination import MARKER, Destination, disk_errors
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import MARKER
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.snapshot.comparison import Matches, chunks_of, compare
 from threefold.engine.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files
 from threefold.engine.recover.snapshot.patch_writer import write_patches

@@ -16,15 +16,17 @@ from typing import Final
 import psycopg
 
 from threefold.engine.recover.conf_files.settings_files import conf_lines
-from threefold.engine.recover.folder.destination import Destination, disk_errors
+from threefold.engine.recover.folder.destination import Destination
+from threefold.engine.recover.folder.marker import Marker
 from threefold.engine.recover.folder.temporary_copy import TemporaryCopy
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.check import MachineCheck
 from threefold.engine.recover.plan.log import OpenLog
 from threefold.engine.recover.plan.replay_plan import Plan
 from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
 from threefold.engine.recover.settings.recorded_settings import record_at
-from threefold.engine.recover.snapshot.restore import restore
+from threefold.engine.recover.snapshot.preparation import Preparation
 from threefold.engine.recover.snapshot.snapshot_part import SnapshotPart, number_of
 from threefold.engine.recover.wal.pg_wal import write_histories
 from threefold.engine.undo.images import WHOLE_RECOVERY_HINT
@@ -158,13 +160,15 @@ class PastCopy:
         part = SnapshotPart.without(whole, lambda file: number_of(file) in self.left_out)
         manifest = part.manifest
         destination = Destination.of(self.folder.data, self._plan.snapshot.tablespaces, {})
+        marker = Marker(what="a past copy of threefold records; the next run removes it")
+        preparation = Preparation(destination, marker, wal_bytes=self._plan.wal_bytes, temporary=True)
         try:
-            destination.check_room(destination.space_needed(manifest, self._plan.wal_bytes))
+            preparation.check_room(manifest)
             self._server.prepare_folders()
         except BadInput as error:
             raise BadInput(error.message, hint=WORK_DIR_HINT) from None
-        destination.claim({"what": "a past copy of threefold records; the next run removes it"})
-        await restore(vault, manifest, destination, progress, resumed=False, wal_bytes=0, sync=False)
+        preparation.claim()
+        await preparation.restore(vault, manifest, progress)
         with disk_errors(self.folder.path):
             await asyncio.to_thread(part.create_placeholders, destination)
             await asyncio.to_thread(self._write_settings)

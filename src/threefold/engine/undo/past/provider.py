@@ -9,7 +9,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final, TypeVar
 
-from threefold.engine.recover.folder.destination import disk_errors
+from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.plan.log import OpenLog, open_quorum_log
 from threefold.engine.recover.plan.replay_plan import Plan, choose
 from threefold.engine.recover.plan.targets import Position, RestorePoint
