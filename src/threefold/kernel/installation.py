@@ -1,4 +1,4 @@
-"""Answers how this Threefold was installed, and how another machine gets this version.
+"""Answers how this Threefold was installed, where it runs, and how another machine gets this version.
 
 The Debian package and the archive have the same files, with a Python of their own (tools/package). Their installer
 keeps each version in ``HOME/versions/VERSION``, and points the link ``HOME/current`` to the one in use. A process runs
@@ -30,12 +30,27 @@ class Kind(StrEnum):
 
 def installation_kind() -> Kind:
     """Find out how the running Threefold was installed."""
-    if "THREEFOLD_IMAGE" in os.environ:
+    if in_image():
         return Kind.IMAGE
     folder = package_folder()
     if folder is None:
         return Kind.PIP
     return Kind.DEBIAN if folder.is_relative_to(DEBIAN_HOME) else Kind.ARCHIVE
+
+
+def in_image() -> bool:
+    """Decide whether this process runs in Threefold's image. The Containerfile sets the variable."""
+    return "THREEFOLD_IMAGE" in os.environ
+
+
+def systemd_runs() -> bool:
+    """Decide whether systemd manages this machine now, as sd_booted(3) tests it."""
+    return os.path.isdir("/run/systemd/system")  # noqa: PTH112 - `Path.is_dir` raises PermissionError
+
+
+def systems_folder() -> Path:
+    """Return the folder with one settings file for each system of this host."""
+    return Path(os.environ.get("THREEFOLD_SYSTEMS_DIR") or "/etc/threefold")
 
 
 def package_folder() -> Path | None:

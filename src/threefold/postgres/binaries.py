@@ -29,6 +29,7 @@ from typing import Any, Final
 from threefold.kernel.disk import file_lock
 from threefold.kernel.disk.file_lock import wait_for_lock
 from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.installation import in_image
 from threefold.kernel.postgres_versions import MAJORS, require_known
 from threefold.postgres.build import BUILD_OPTIONS, missing_options
 
@@ -318,7 +319,7 @@ def _locked(folder: Path) -> Iterator[None]:
 def _what_to_install(major: int | None) -> str:
     """Return the hint that tells the user how to install PostgreSQL ``major``, by default the newest supported one."""
     version = major or MAJORS[-1]
-    if "THREEFOLD_IMAGE" in os.environ:  # set by the Containerfile
+    if in_image():
         return f"build the image with `--build-arg BASE=postgres:{version}-bookworm`"
     return (
         f"install them: `apt install postgresql-{version}` (repository apt.postgresql.org), "

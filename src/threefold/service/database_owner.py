@@ -6,18 +6,19 @@ from pathlib import Path
 from typing import Literal
 
 from threefold.assembly.settings.sections import Settings
+from threefold.kernel import local_files
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.setup.home import Home
+from threefold.workflows.deployment_reader import ownership_of
 
 
 def run_by(settings: Settings, folder: Path) -> Literal["up", "standby"] | None:
     """The command that starts this folder's server. The primary's site has a standby agent only for a fail-back."""
-    home = Home(settings.folder, settings)
     units = installed_units(SYSTEM_UNITS)
     has_agent = any(unit.role is Role.STANDBY and unit.system == settings.system.name for unit in units)
     folders = (settings.recovery.data_dir, settings.system.data_dir if has_agent else None)
     sites = [settings.path(each).resolve() for each in folders if each]
-    if home.owns_primary and folder.resolve() == home.primary.resolve():
+    is_primary_folder = folder.resolve() == (settings.folder / local_files.PRIMARY).resolve()
+    if is_primary_folder and ownership_of(settings).owns_primary:
         return "up"
     return "standby" if settings.recovery.standby == "warm" and folder.resolve() in sites else None

@@ -28,7 +28,7 @@ from threefold.engine.recover.folder.lasting_place import temporary_parent
 from threefold.engine.recover.machine.clusters import Cluster
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.installation import lasting_path
+from threefold.kernel.installation import lasting_path, systemd_runs
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.folders import links
 from threefold.postgres.server.postmaster import Postmaster, postmaster_of
@@ -38,7 +38,7 @@ from threefold.service.database_cluster import write_undoably
 from threefold.service.database_starters import Starter, find_starters, rivals
 from threefold.service.database_unit import DatabaseUnit, SocketFolder
 from threefold.service.roles import Role, service_name
-from threefold.service.systemctl import systemctl, systemd_runs
+from threefold.service.systemctl import systemctl
 from threefold.service.unit_folder import SYSTEM_UNITS
 
 _ALL_CLUSTERS: Final = "postgresql.service"

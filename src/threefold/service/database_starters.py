@@ -13,8 +13,9 @@ from typing import Final
 
 from threefold.engine.recover.machine.clusters import Cluster, debian_clusters, readable_settings
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import systemd_runs
 from threefold.service.database_unit import DATABASE_HEADER
-from threefold.service.systemctl import systemctl, systemd_runs
+from threefold.service.systemctl import systemctl
 
 _SERVER: Final = re.compile(r"argv\[\]=(?:\S*/)?(?:postgres|postmaster|pg_ctl) ")
 _FOLDER_OPTION: Final = re.compile(r" (?:-D ?|--pgdata[= ])(/.*?)(?= -| ;| start\b)")

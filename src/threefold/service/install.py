@@ -11,10 +11,11 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.installation import systemd_runs
 from threefold.postgres.binaries import Account
 from threefold.service import account as accounts
 from threefold.service.roles import Role, parse_unit
-from threefold.service.systemctl import systemctl, systemd_runs, unit_states
+from threefold.service.systemctl import systemctl, unit_states
 from threefold.service.unit_folder import SYSTEM_UNITS, compare, delete_units, replaced_units, write_unit
 from threefold.service.units import Runtime, Service, unit_files
 

@@ -34,6 +34,7 @@ from threefold.supervisor.file_agents import agent_names, local_agents, local_pa
 from threefold.supervisor.records_commands import watches
 from threefold.supervisor.schedule import JOBS, Job
 from threefold.supervisor.up_lock import AS_SERVICE, OWN_GUARD
+from threefold.workflows.deployment_reader import ownership_of
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
@@ -105,7 +106,7 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
     settings = system.settings
     if not isinstance(settings, Settings):
         return list(chosen or [Role.CRM])
-    if system.in_folder and Home(settings.folder, settings).owns_primary:
+    if system.in_folder and ownership_of(settings).owns_primary:
         return list(chosen or (Role.GUARD, Role.UP, *map(Role, JOBS)))
     implied = {
         Role.GUARD: system.in_folder or settings.system.max_wait is not None,
@@ -113,7 +114,7 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
         Role.FILES: local_agents(settings, [agent] if agent else []),
         # A folder of plain `init` also has storage/, but its settings may name servers of `install-storage`.
         Role.STORES: Home(settings.folder, settings).local_stores
-        and (system.in_folder or not is_of_plain_init(settings)),
+        and (system.in_folder or not ownership_of(settings).has_password),
         Role.SOURCE: settings.source,
         Role.CRM: runs_crm(settings),
         Role.RECORDS: runs_crm(settings) and settings.crm and settings.crm.records_url,
@@ -124,11 +125,6 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
     if Role.PROTECT in roles and _has_agent(settings):
         roles.add(Role.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
     return [role for role in Role if role in roles]
-
-
-def is_of_plain_init(settings: Settings) -> bool:
-    """Whether `init` created the folder without --database."""
-    return os.path.lexists(settings.folder / local_files.POSTGRES_PASSWORD)
 
 
 def _has_agent(settings: Settings) -> bool:

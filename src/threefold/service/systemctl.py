@@ -5,9 +5,9 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import systemd_runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,11 +21,6 @@ class UnitState:
     word: str
     restarts: int | None = None
     runs: bool = False
-
-
-def systemd_runs() -> bool:
-    """Whether systemd manages this machine now, as sd_booted(3) tests it."""
-    return Path("/run/systemd/system").is_dir()
 
 
 def systemctl(*arguments: str) -> str:

@@ -23,10 +23,11 @@ from threefold.engine.health.active_site import APPLICATION_NAME
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.installation import systemd_runs
 from threefold.service.account import run_trial
 from threefold.service.install import Installation, wait_until_started
 from threefold.service.roles import Role
-from threefold.service.systemctl import systemctl, systemd_runs
+from threefold.service.systemctl import systemctl
 from threefold.service.unit_folder import units_of
 from threefold.service.units import Service
 from threefold.supervisor import hand_over

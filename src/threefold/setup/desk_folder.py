@@ -78,7 +78,7 @@ def _tables(choices: DeskChoices) -> Tables:
             "dsn": f"{server} user={REPLICATION_USER} dbname=postgres",
             "password": local_files.reference(local_files.REPLICATION_PASSWORD),
             "site": _SITE,
-            "data_dir": "primary",
+            "data_dir": local_files.PRIMARY,
             "log_between_copies": False,
             "max_wait": choices.unattended.max_wait or "forever",
         },

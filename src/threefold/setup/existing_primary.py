@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import os
 import shutil
 import socket
 from collections.abc import Callable, Collection
@@ -22,6 +21,7 @@ from threefold.engine.health.agent_links import STAND_IN
 from threefold.engine.health.manager import Manager
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.installation import in_image
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.replication.connection import ReplicationLink
@@ -204,7 +204,7 @@ class ExistingPrimary:
         }
         seen = next(filter(None, map(client_address, refused.values())), None)
         address = seen or await asyncio.to_thread(self._own_address) if refused else ""
-        if address and "THREEFOLD_IMAGE" in os.environ:  # set by the Containerfile
+        if address and in_image():
             address = _own_network(address) or address
         tls = self.parameters.get("sslmode", "").startswith(("require", "verify"))
         lines = tuple(access_line(database, self.role, address, tls=tls) for database in refused if address)

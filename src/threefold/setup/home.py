@@ -19,6 +19,7 @@ from threefold.assembly.settings.store import Store
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.setup.home_folder import HomeFolder
+from threefold.workflows.deployment_reader import ownership_of
 
 SUPERUSER = "postgres"
 REPLICATION_USER = "threefold"
@@ -63,9 +64,7 @@ class Home(HomeFolder):
     @property
     def owns_primary(self) -> bool:
         """Whether `threefold up` creates and runs the database. False: it protects an existing one."""
-        return self.settings.system.data_dir == Path(local_files.PRIMARY) or (
-            os.path.lexists(self.primary) and os.path.lexists(self.folder / local_files.POSTGRES_PASSWORD)
-        )
+        return ownership_of(self.settings, self.folder).owns_primary
 
     @property
     def local_stores(self) -> list[Store]:

@@ -7,7 +7,6 @@ cli/up/own_primary.py and cli/up/existing.py implement, because they also tell t
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -23,7 +22,7 @@ from threefold.supervisor.file_agents import agent_names, local_agents, local_pa
 from threefold.supervisor.restarts import RestartCallbacks, beside
 from threefold.supervisor.schedule import Schedule
 from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import AS_SERVICE
+from threefold.supervisor.up_lock import up_is_service
 from threefold.workflows.status.setup_list import SetupItem
 
 
@@ -79,7 +78,7 @@ async def bring_up(
     SetUpMark(stack.home.folder, SystemClock()).begin()
     await primary.protect(stack)
     schedule = None
-    if not (AS_SERVICE in os.environ and stack.home.owns_primary):  # the services have timers
+    if not (up_is_service() and stack.home.owns_primary):  # the services have timers
         schedule = Schedule(stack.home.schedule_file, settings.system.name, SystemClock(), reports)
     await primary.take_first_snapshot(stack, schedule)
     await primary.start_application(stack)

@@ -29,6 +29,11 @@ OWN_GUARD: Final = "THREEFOLD_UP_GUARD"  # "0": a service or a container runs th
 _AFTER_END_OF_INPUT: Final = ("/bin/sh", "-c", 'read -r line; exec "$@"', "sh")
 
 
+def up_is_service() -> bool:
+    """Decide whether this process is the `up` of a systemd unit, for a folder with its own primary."""
+    return AS_SERVICE in os.environ
+
+
 @dataclass(frozen=True, slots=True)
 class LockHolder:
     """The contents of the lock file."""

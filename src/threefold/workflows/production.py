@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import suppress
-from pathlib import Path
 from shlex import quote
 from typing import Final
 
@@ -21,10 +19,10 @@ from threefold.engine.production.standing import Standing
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
-from threefold.kernel import local_files
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.workflows.deployment_reader import deployment_of, ownership_of
 from threefold.workflows.idle_leader import awake_leader
 
 _TIMEOUT_S: Final = 15.0
@@ -32,9 +30,9 @@ _TIMEOUT_S: Final = 15.0
 
 def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Finding:
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
-    if _is_run_by_up(settings):
+    if deployment_of(settings).up_has_started:
         folder = quote(str(settings.folder))
-        runs_only_with_up = settings.system.data_dir == Path(local_files.PRIMARY)
+        runs_only_with_up = ownership_of(settings).is_declared
         detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
@@ -44,21 +42,16 @@ def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: S
 
 def open_fork_hint(settings: Settings) -> str:
     """Say how a person decides an open fork in favour of the protected server."""
-    if _is_run_by_up(settings):
+    if deployment_of(settings).up_has_started:
         return f"if this is production, detach the other server, or run here: {_take_over_command(settings)}"
     return f"if this is production, {_take_over_command(settings)}"
 
 
 def _take_over_command(settings: Settings) -> str:
     """Return how this user makes the primary production."""
-    if _is_run_by_up(settings):
+    if deployment_of(settings).up_has_started:
         return f"threefold up {quote(str(settings.folder))} --take-over"
     return "run once: threefold protect --take-over"
-
-
-def _is_run_by_up(settings: Settings) -> bool:
-    """Decide whether `threefold up` has ever run this folder, instead of a plain `threefold protect`."""
-    return os.path.lexists(settings.folder / local_files.UP_LOCK)
 
 
 async def judge_active_primary(parts: Components) -> Judgement | None:

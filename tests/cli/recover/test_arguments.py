@@ -18,6 +18,7 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.options import KeyOptions
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries
+from threefold.workflows.deployment import Deployment
 
 
 @pytest.fixture
@@ -37,7 +38,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.setattr(KeyOptions, "open", parts)
     monkeypatch.setattr(command, "recover_now", recover)
     monkeypatch.setattr(command, "system_id", lambda _parts: "test")
-    monkeypatch.setattr("threefold.cli.recover.superuser.is_folder_of_up", lambda _settings: False)
+    monkeypatch.setattr("threefold.cli.recover.superuser.deployment_of", lambda _settings: Deployment("test", Path()))
     return passed
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -31,6 +32,7 @@ from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import Gone, Unknown
+from threefold.workflows.deployment import Deployment
 
 KEYRING, CLOCK = Keyring(bytes(32)), SystemClock()
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")
@@ -68,7 +70,7 @@ async def _abandon(stores: dict[str, _Store], monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(ReplaceOptions, "open", opened)
     monkeypatch.setattr(ReplaceOptions, "settings", None)
-    monkeypatch.setattr(store_replace, "restart_advice", lambda _: "restart it")
+    monkeypatch.setattr(store_replace, "deployment_of", lambda _: Deployment("test", Path()))
     await store_replace._abandon(ReplaceOptions(as_json=True), NAMED)
 
 

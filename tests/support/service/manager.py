@@ -16,7 +16,8 @@ from pathlib import Path
 import psutil
 
 from threefold.kernel.disk.variables_file import read_variables
-from threefold.service.systemctl import systemctl, systemd_runs
+from threefold.kernel.installation import systemd_runs
+from threefold.service.systemctl import systemctl
 from threefold.service.units import values_of
 
 

@@ -38,8 +38,8 @@ from threefold.cli.init import from_stores
 from threefold.cli.init.terminal import TerminalDialogue
 from threefold.cli.shared.output import Output
 from threefold.kernel.crypto.wrapped_keys import Passphrase
+from threefold.kernel.installation import systemd_runs
 from threefold.postgres.server.process import Server
-from threefold.service.systemctl import systemd_runs
 from threefold.setup.from_stores.given import given_stores
 from threefold.setup.from_stores.successor import point_at_recovered
 from threefold.setup.init_database.dialogue import Dialogue

@@ -22,7 +22,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
 from threefold.operations.drill.reports.schedule import History
 from threefold.operations.upgrade.registration import register
-from threefold.workflows import boot_units
+from threefold.workflows import deployment_reader
 from threefold.workflows.checks import processes
 from threefold.workflows.checks import receivers as receiver_checks
 from threefold.workflows.status.health import setup_of
@@ -138,8 +138,8 @@ async def test_only_a_sentinel_that_has_registered_recently_counts(tmp_path: Pat
 
 def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:
     _items(tmp_path, Host())
-    monkeypatch.setattr(boot_units, "_STARTED_AT_BOOT", tmp_path)
-    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path)
+    monkeypatch.setattr(deployment_reader, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: True)
     settings = load(tmp_path / "threefold.toml")
     assert setup_of(settings).protect == ""  # the hints keep `threefold protect`
     (tmp_path / "up.lock").touch()
@@ -150,14 +150,14 @@ def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkey
     assert setup_of(settings).protect == f"threefold up {tmp_path}"
     (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
     assert setup_of(settings).protect == "sudo systemctl restart threefold-protect@crm"
-    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path / "missing")  # then the units start nothing
+    monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: False)  # then the units start nothing
     assert setup_of(settings).protect == f"threefold up {tmp_path}"
 
 
 def test_changed_settings_are_one_cause_with_this_users_restart(tmp_path, monkeypatch) -> None:
     _items(tmp_path, Host())
-    monkeypatch.setattr(boot_units, "_STARTED_AT_BOOT", tmp_path)
-    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path)
+    monkeypatch.setattr(deployment_reader, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: True)
     settings, command = load(tmp_path / "threefold.toml"), f"threefold service restart {tmp_path}"
 
     def faults():
@@ -179,13 +179,13 @@ def test_changed_settings_are_one_cause_with_this_users_restart(tmp_path, monkey
 
 def test_the_restart_of_a_system_without_a_folder_names_it_or_all(tmp_path, monkeypatch) -> None:
     _items(tmp_path, Host())
-    monkeypatch.setattr(boot_units, "_STARTED_AT_BOOT", tmp_path)
-    monkeypatch.setattr(boot_units, "_SYSTEMD_RUNS", tmp_path)
+    monkeypatch.setattr(deployment_reader, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: True)
     monkeypatch.setenv("THREEFOLD_SYSTEMS_DIR", str(tmp_path))
     settings = load((tmp_path / "threefold.toml").rename(tmp_path / "crm.toml"))
     for unit, target in (("protect-all", "--all"), ("protect@crm", "crm")):
         (tmp_path / f"threefold-{unit}.service").touch()
-        assert boot_units.restart_advice(settings) == f"run `threefold service restart {target}`"
+        assert deployment_reader.deployment_of(settings).restart_advice() == f"run `threefold service restart {target}`"
 
 
 def test_a_message_names_up_in_a_folder_that_up_runs(tmp_path, capsys) -> None:

@@ -16,7 +16,7 @@ from threefold.assembly.settings.web import Console as ConsoleSection
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.console.sleep import KeptConsole, sleep_when_idle, woken_console
 from threefold.cli.shared.common import ask_passphrase, execute
-from threefold.cli.shared.find_settings import all_systems, systems_folder
+from threefold.cli.shared.find_settings import all_systems
 from threefold.console import folder as console_folder
 from threefold.console.jobs.launcher import Jobs
 from threefold.console.links import Links, Role
@@ -26,6 +26,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import systems_folder
 from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.kernel.network.loopback import is_loopback
 from threefold.service.notify import notify_ready

@@ -18,11 +18,11 @@ from threefold.assembly.bootstrap.guard import is_known_not_production
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.find_settings import systems_folder
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import note_services
 from threefold.engine.production.judgement import read_postmaster
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.installation import systems_folder
 from threefold.kernel.output.words import plural
 from threefold.service.sudo import as_root
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of

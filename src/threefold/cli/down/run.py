@@ -94,7 +94,7 @@ def _copy_folders(home: Path) -> list[Path]:
     try:
         settings = load(config := home / local_files.SETTINGS)
     except ThreefoldError:
-        return sorted(home.glob("console/copies/*"))
+        return sorted((home / local_files.CONSOLE).glob("copies/*"))
     return [copies_folder(console_folder_of(settings.console, settings.folder, config), settings.system.name)]
 
 

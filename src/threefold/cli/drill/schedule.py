@@ -14,19 +14,18 @@ from threefold.assembly.bootstrap.reports import archive_of, schedule_of
 from threefold.assembly.settings.drill import drill_interval
 from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.drill.options import ScheduleOptions
-from threefold.cli.shared.find_settings import systems_folder
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
-from threefold.kernel.installation import lasting_python
+from threefold.kernel.installation import lasting_python, systems_folder
 from threefold.kernel.output.words import duration
 from threefold.kernel.parsing.text_file import read_text
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.workflows.boot_units import restart_advice
+from threefold.workflows.deployment_reader import deployment_of
 
 
 async def schedule(given: ScheduleOptions) -> None:
@@ -35,7 +34,9 @@ async def schedule(given: ScheduleOptions) -> None:
     changes |= {} if given.next_due is None else {"next_due": _day(given.next_due)}
     if changes:
         settings = given.settings = _change_settings(given.config, changes)
-        given.output.note(f"Changed {given.config}. To make the alert follow it, {restart_advice(settings)}.")
+        given.output.note(
+            f"Changed {given.config}. To make the alert follow it, {deployment_of(settings).restart_advice()}."
+        )
     async with given.open("look") as parts:
         inventory = await archive_of(parts).inventory()
     if inventory.trouble:

@@ -33,9 +33,9 @@ from threefold.engine.health.manager_advice import HOOK
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import in_image, systemd_runs
 from threefold.kernel.output.words import together
 from threefold.postgres import hosts
-from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import checked_passphrase, refuse_unless_new, store_ports
 from threefold.setup.home import REPLICATION_USER, SUPERUSER
 from threefold.setup.init_database.files import FileChoice, Part, name_from
@@ -47,11 +47,10 @@ from threefold.setup.init_database.trial import Trial, run_trial
 from threefold.setup.settings_change import store_secret
 from threefold.setup.unattended import Unattended, completed
 from threefold.workflows.disaster.recovery_sheet import (
-    IN_COMPOSE_HOWTO,
     facts_of_primary,
     write_sheet,
 )
-from threefold.workflows.sheet.machine import compose_up, in_image
+from threefold.workflows.sheet.machine import IN_COMPOSE_HOWTO, compose_up
 from threefold.workflows.sheet.server import ServerFacts
 
 _EVIDENCE: Final = {"run": "the preset is tested with it", "read": "the preset was read from its source, not run"}

@@ -28,9 +28,9 @@ from threefold.cli.shared.common import execute
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import systemd_runs
 from threefold.kernel.network.loopback import is_loopback
 from threefold.operations.monitoring.channels import failure_of
-from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
 from threefold.setup.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
 from threefold.setup.init_database.dialogue import Dialogue

@@ -30,10 +30,10 @@ from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.installation import systemd_runs
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import together
 from threefold.operations.upkeep.hidden.signs import naming_hidden_systems
-from threefold.service.systemctl import systemd_runs
 from threefold.setup.create import refuse_unless_new
 from threefold.setup.from_stores.credentials import add_credentials, waits_for_credentials
 from threefold.setup.from_stores.disks import located

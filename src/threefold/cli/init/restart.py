@@ -7,13 +7,14 @@ from rich.markup import escape
 from threefold.assembly.settings.sections import Settings
 from threefold.service.folder_services import running_services
 from threefold.supervisor.up_lock import is_free
-from threefold.workflows.boot_units import RESTART_UP, service_restart
+from threefold.workflows.deployment import RESTART_UP
+from threefold.workflows.deployment_reader import deployment_of
 
 
 def restart_lines(settings: Settings) -> list[str]:
     """Return what to restart."""
     if running_services(settings.folder):
-        return ["To use the new settings:", f"  {escape(service_restart(settings))}"]
+        return ["To use the new settings:", f"  {escape(deployment_of(settings).service_restart)}"]
     if not is_free(settings.folder):
         return [f"To use the new settings, {RESTART_UP}."]
     return ["Threefold uses the new settings from its next start."]

@@ -27,7 +27,7 @@ from threefold.operations.upkeep.rewrap import Split
 from threefold.operations.upkeep.verify_keys import Proofs, prove
 from threefold.operations.upkeep.wrapped import copies
 from threefold.setup.create import check_passphrase, new_passphrase
-from threefold.workflows.boot_units import restart_advice
+from threefold.workflows.deployment_reader import deployment_of
 
 
 async def export(given: ExportOptions) -> None:
@@ -127,9 +127,10 @@ async def _activate(given: RotateOptions) -> None:
         rewrap.require_newest_stored(wrapped_copies, keyring, list(parts.all_stores))
         secret_file.replace(path, keyfile.encode(keyring.activated()))
     facts = {"in_force": keyring.newest, "before": keyring.key_id, "file": path}
+    restart = deployment_of(settings).restart_advice()
     output.result(
         facts,
-        f"This host uses key [bold]{keyring.newest}[/] from the next epoch on: {escape(restart_advice(settings))}. "
+        f"This host uses key [bold]{keyring.newest}[/] from the next epoch on: {escape(restart)}. "
         f"Copy {path} to the other hosts again. Data that was encrypted with {keyring.key_id} stays readable.",
     )
 

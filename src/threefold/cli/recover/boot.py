@@ -20,6 +20,7 @@ from threefold.engine.recover.machine.clusters import refuse_folder_of_empty_clu
 from threefold.engine.recover.request import RecoveryResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import systemd_runs
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
@@ -28,7 +29,6 @@ from threefold.service.database_owner import run_by
 from threefold.service.database_service import controls, hand_over, port_of, starter_of
 from threefold.service.database_starters import Starter, find_starters, rivals
 from threefold.service.sudo import command_as_root
-from threefold.service.systemctl import systemd_runs
 from threefold.service.unit_folder import SYSTEM_UNITS
 from threefold.setup.own_folders import own_parent
 from threefold.workflows.disaster.switch_host import why_no_primary_here

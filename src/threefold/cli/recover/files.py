@@ -24,17 +24,16 @@ from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.set_restore import recover_files
 from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.plan.log import only_store
-from threefold.kernel import local_files
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
+from threefold.kernel.installation import in_image
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, size
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.setup.home import Home
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import time_of
 from threefold.supervisor.up_lock import is_free
-from threefold.workflows.disaster.recovery_sheet import IN_COMPOSE_HOWTO
-from threefold.workflows.sheet.machine import compose_up, in_image
+from threefold.workflows.deployment_reader import deployment_of
+from threefold.workflows.sheet.machine import IN_COMPOSE_HOWTO, compose_up
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +89,7 @@ class FilesOutcome:
         steps += [escape(f"{each.message}: {each.hint}") for each in self.held]
         if unknown := [each.name for each in placed if each.name not in {known.name for known in settings.files}]:
             steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
-        if is_folder_of_up(settings) and not managed:
+        if deployment_of(settings).up_protects_existing_database and not managed:
             return [*steps, up_step(settings, "the database and its files", superuser)] if placed else steps
         if placed:
             steps.append("Start `threefold files run` on the host that has the files.")
@@ -165,16 +164,6 @@ async def files_recovery(
             yield run
     finally:
         await cancel_and_wait(listing)
-
-
-def is_folder_of_up(settings: Settings) -> bool:
-    """Whether `init --database` has written these settings, or `up` has protected an existing database with them."""
-    home = Home(settings.folder, settings)
-    used = (
-        settings.keys.master == local_files.reference(local_files.MASTER_KEY)
-        or (home.folder / local_files.SCHEDULE).exists()
-    )
-    return used and home.config.exists() and not home.owns_primary
 
 
 def up_step(settings: Settings, what: str, superuser: str) -> str:

@@ -8,11 +8,12 @@ from pathlib import Path
 from rich.markup import escape
 
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.recover.files import FilesOutcome, is_folder_of_up, up_step
+from threefold.cli.recover.files import FilesOutcome, up_step
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.setup.from_stores.successor import has_source
 from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free
+from threefold.workflows.deployment_reader import deployment_of
 
 
 def protection_steps(settings: Settings, config: Path, files: FilesOutcome, superuser: str) -> list[str]:
@@ -26,7 +27,7 @@ def protection_steps(settings: Settings, config: Path, files: FilesOutcome, supe
     )
     if home.owns_primary and not is_free(home.folder):
         return [*steps, *files.next_steps(settings, managed=True), "`threefold up` protects it again by itself."]
-    if is_folder_of_up(settings):
+    if deployment_of(settings).up_protects_existing_database:
         return [*steps, *(files.next_steps(settings, superuser) or [up_step(settings, "the database", superuser)])]
     steps += [f"Start the protection:  threefold protect {escape(option)}", *files.next_steps(settings)]
     if not settings.files_standbys and not has_source(settings, config):

@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.cli.recover.files import is_folder_of_up
 from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.workflows.deployment_reader import deployment_of
 from threefold.workflows.disaster.stored_settings import read_newest
 
 
@@ -26,7 +26,7 @@ async def reading_superuser(parts: Components, only: str | None) -> AsyncIterato
             if found.settings and found.settings.superuser:
                 name = found.settings.superuser
 
-    stores = only_store(parts.stores, only) if is_folder_of_up(parts.settings) else {}
+    stores = only_store(parts.stores, only) if deployment_of(parts.settings).up_protects_existing_database else {}
     tasks = [asyncio.create_task(ask(each)) for each in stores]
     try:
         yield lambda: name

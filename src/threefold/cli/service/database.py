@@ -13,13 +13,13 @@ from threefold.cli.shared.common import execute
 from threefold.engine.recover.folder.lasting_place import temporary_parent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.installation import systemd_runs
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.service.database_owner import run_by
 from threefold.service.database_service import hand_over, port_of, service_for
 from threefold.service.database_starters import find_starters, rivals
 from threefold.service.sudo import become_root
-from threefold.service.systemctl import systemd_runs
 
 _FIRST_LOGIN_UID: Final = 1000  # logind removes the shared memory of such users at their logout (RemoveIPC)
 

@@ -22,7 +22,7 @@ from threefold.service.folder_services import user_for
 from threefold.service.roles import Role
 from threefold.service.shell_variables import keep_variables, key_warnings, missing_variables
 from threefold.service.sudo import become_root
-from threefold.service.system_services import is_of_plain_init, system_services
+from threefold.service.system_services import system_services
 from threefold.service.system_settings import SystemSettings, read_folder
 from threefold.service.take_over import up_runs
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
@@ -30,6 +30,7 @@ from threefold.setup.home import Home, admin_option
 from threefold.setup.known_systems import note_in_use
 from threefold.supervisor.file_agents import NONE, agent_names, local_agents
 from threefold.supervisor.shutdown import servers
+from threefold.workflows.deployment_reader import ownership_of
 
 
 def folder_named(text: str) -> Path | str:
@@ -111,7 +112,7 @@ def up_to_replace(
     settings = system.settings
     if roles or not isinstance(settings, Settings) or system.file.resolve().name != local_files.SETTINGS:
         return None, given.agent
-    if not up_runs(settings.folder) or (is_of_plain_init(settings) and not system.in_folder):
+    if not up_runs(settings.folder) or (ownership_of(settings).has_password and not system.in_folder):
         return (
             None,
             given.agent,

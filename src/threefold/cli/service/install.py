@@ -14,11 +14,10 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.installation import lasting_python
+from threefold.kernel.installation import lasting_python, systemd_runs
 from threefold.service import install
 from threefold.service.account import run_threefold
 from threefold.service.install import Installation
-from threefold.service.systemctl import systemd_runs
 from threefold.service.take_over import check_hand_over, take_over, wait_for_successor
 from threefold.service.unit_folder import SYSTEM_UNITS
 from threefold.service.units import Runtime, Service

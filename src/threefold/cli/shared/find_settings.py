@@ -10,13 +10,9 @@ from typing import Final
 
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import systems_folder
 
 _LISTED_NAMES: Final = 8
-
-
-def systems_folder() -> Path:
-    """The folder with one settings file for each system of this host."""
-    return Path(os.environ.get("THREEFOLD_SYSTEMS_DIR") or "/etc/threefold")
 
 
 def system_files() -> dict[str, Path]:

@@ -17,7 +17,7 @@ from typing import Final
 from threefold.cli.shared.find_settings import find_settings
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.installation import manual_folder
+from threefold.kernel.installation import in_image, manual_folder
 from threefold.kernel.output.hints import Shell, as_typed, with_manual_in
 from threefold.kernel.output.user_shell import calling_shell, naming_settings, program_for_sudo
 
@@ -86,7 +86,7 @@ def _is_found(config: Path, shell: Shell) -> bool:
 
 def with_sudo_hint(error: ThreefoldError, arguments: Sequence[str]) -> ThreefoldError:
     """Propose the same command with sudo, if ``error`` arose because another user's file or folder is closed."""
-    if _CURRENT.get() is None or os.geteuid() == 0 or "THREEFOLD_IMAGE" in os.environ:
+    if _CURRENT.get() is None or os.geteuid() == 0 or in_image():
         return error
     if (denied := _denied_path(error)) and _is_foreign(denied):
         error.hint = _as_root(arguments)

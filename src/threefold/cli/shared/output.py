@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -26,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 from threefold.cli.shared.invocation import for_shell
 from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import in_image
 from threefold.kernel.output.json_value import json_value
 from threefold.kernel.output.notes import Detail, StoreAway, kind_fields
 from threefold.kernel.output.progress import NoProgress, Progress
@@ -88,7 +88,7 @@ class Output:
         """A terminal and a program that reads JSON get secret links. A container's output is kept as a log."""
         from threefold.assembly.telemetry import is_journal
 
-        is_log = is_journal(sys.stdout) or "THREEFOLD_IMAGE" in os.environ
+        is_log = is_journal(sys.stdout) or in_image()
         return not is_log and (sys.stdout.isatty() or self.as_json)
 
     def result(self, facts: Mapping[str, Any], *human: RenderableType) -> None:

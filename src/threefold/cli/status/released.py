@@ -10,10 +10,10 @@ from threefold.cli.status.summary import ALWAYS_SHOWN
 from threefold.engine.health.causes import Event, Origin, events_of
 from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free
+from threefold.workflows.deployment import Runner
+from threefold.workflows.deployment_reader import deployment_of, ownership_of
 from threefold.workflows.status.conclusion import is_elsewhere
-from threefold.workflows.status.health import setup_of
 
 
 def with_release_as_cause(status: ProtectionStatus, settings: Settings, *, stores_stopped: bool) -> ProtectionStatus:
@@ -43,9 +43,10 @@ def with_release_as_cause(status: ProtectionStatus, settings: Settings, *, store
 
 def _up_restores(status: ProtectionStatus, settings: Settings) -> bool:
     """Decide whether this is a stopped folder of `threefold up` for an existing database in production."""
-    if status.standing.reasons or is_elsewhere(status.leader) or Home(settings.folder, settings).owns_primary:
+    if status.standing.reasons or is_elsewhere(status.leader) or ownership_of(settings).owns_primary:
         return False
-    return setup_of(settings).protect.startswith("threefold up") and is_free(settings.folder)
+    deployment = deployment_of(settings)
+    return deployment.runner is Runner.UP and deployment.has_own_folder and is_free(settings.folder)
 
 
 def _ends_with_up(event: Event, *, stores_stopped: bool) -> bool:

@@ -24,9 +24,9 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.setup.home import Home
 from threefold.supervisor.up_lock import is_free
 from threefold.workflows.checks.site_stores import site_finding
+from threefold.workflows.deployment_reader import ownership_of
 from threefold.workflows.status.all_systems import read_systems
 from threefold.workflows.status.collector import open_for_status, read_protection, read_status
 
@@ -59,7 +59,7 @@ async def _status(given: StatusOptions) -> None:
             if output.verbose:
                 output.report({}, *view.protection_lines(found, folder))
             else:
-                has_database = stopped and Home(settings.folder, settings).owns_primary
+                has_database = stopped and ownership_of(settings).owns_primary
                 found = with_release_as_cause(found, settings, stores_stopped=stopped)
                 output.report({}, *summary.protection_lines(found, folder, has_database=has_database))
 

@@ -36,8 +36,8 @@ from threefold.storage.quorum.membership import ConfiguredStores, Membership, Me
 from threefold.storage.quorum.store_status import REPLACE_PAGE
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT, Unknown
-from threefold.workflows.boot_units import restart_advice
 from threefold.workflows.checks.site_stores import site_finding
+from threefold.workflows.deployment_reader import deployment_of
 from threefold.workflows.markers import mark_new_member
 
 _POLL_INTERVAL_S: Final = 2.0
@@ -143,7 +143,9 @@ class _ReplacementMonitor:
             elif leader is not None and line is not None:
                 self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name} {line.reason}")
             elif leader is not None and now - beat_changed > 1 and polls > _POLLS_PER_COUNT:
-                self._note_once(f"the DRaaS server runs with older settings: {restart_advice(parts.settings)}")
+                self._note_once(
+                    f"the DRaaS server runs with older settings: {deployment_of(parts.settings).restart_advice()}"
+                )
             if polls % _POLLS_PER_COUNT == 0:
                 await self._update_progress()
             polls += 1
@@ -246,7 +248,7 @@ async def _abandon(given: ReplaceOptions, named: ConfiguredStores) -> None:
                 given.output.result(
                     {"stage": "filling", "leaving": named.leaving, "joining": named.joining},
                     f"The new store is still being filled. To cancel, remove {named.joining} from the settings and "
-                    f"{escape(restart_advice(given.settings))}.",
+                    f"{escape(deployment_of(given.settings).restart_advice())}.",
                 )
                 return
             case "joint":

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 from pathlib import Path
 from typing import Any
@@ -13,14 +12,14 @@ from threefold.cli.shared.output import Output
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.setup.home import Home
 from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import AS_SERVICE
+from threefold.supervisor.up_lock import up_is_service
 from threefold.workflows.status.outside_watch import has_connected_site
 
 
 async def invite_administrator(stack: Stack, output: Output) -> dict[str, Any]:
     """Create a link until an administrator has a device. Returns it as `threefold crm links` would."""
     address = stack.home.settings.desk.administrator
-    if address is None or AS_SERVICE in os.environ:  # the link would stay in the journal
+    if address is None or up_is_service():  # the link would stay in the journal
         return {}
     try:
         invited = await stack.run("crm invite", address)

@@ -43,10 +43,10 @@ from threefold.engine.health.recognition import recognise
 from threefold.engine.recover.folder.running_mark import is_present
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.planned import SetUpMark
 from threefold.operations.status.json_form import status_json
 from threefold.service.folder_services import user_for
-from threefold.service.systemctl import systemd_runs
 from threefold.setup import slot_limit
 from threefold.setup.administrator import Administrator
 from threefold.setup.existing_primary import Access

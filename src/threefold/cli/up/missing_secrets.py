@@ -15,7 +15,7 @@ from threefold.kernel.parsing import text_file
 from threefold.setup.from_stores.successor import is_new
 from threefold.setup.home import Home
 from threefold.storage.quorum.store_status import REPLACE_PAGE
-from threefold.supervisor.up_lock import AS_SERVICE, is_free
+from threefold.supervisor.up_lock import is_free, up_is_service
 
 
 def with_missing_secrets(home: Home, given: UpOptions) -> Home:
@@ -24,7 +24,7 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
     A plain later `up` asks nothing, and tests no lost store: commits may be waiting for it, also on a terminal that no
     person reads.
     """
-    if given.stores_only or AS_SERVICE in os.environ or not _may_lack_secrets(home):
+    if given.stores_only or up_is_service() or not _may_lack_secrets(home):
         _warn_of_stores(home, given)
         return home
     from threefold.cli.init.restart import restart_lines  # noqa: PLC0415 - a complete folder does not need these

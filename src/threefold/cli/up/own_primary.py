@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -40,7 +39,7 @@ from threefold.supervisor.primary_watch import watch_primary
 from threefold.supervisor.restarts import RestartCallbacks
 from threefold.supervisor.schedule import Schedule
 from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import AS_SERVICE
+from threefold.supervisor.up_lock import up_is_service
 from threefold.workflows.status.setup_list import SetupItem, setup_list
 
 
@@ -191,11 +190,11 @@ async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
         people = await stack.run("crm sample")
         output.detail("starting the CRM")
         await stack.start_crm()
-        return {} if AS_SERVICE in os.environ else people  # the links would stay in the journal
+        return {} if up_is_service() else people  # the links would stay in the journal
     output.detail("starting the CRM")
     await stack.start_crm()
     try:
-        return {} if AS_SERVICE in os.environ else await stack.run("crm links")
+        return {} if up_is_service() else await stack.run("crm links")
     except ThreefoldError as error:  # the CRM works without them
         output.warn(f"cannot create new links for the CRM: {error.message}")
         return {}

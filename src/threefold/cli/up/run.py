@@ -15,15 +15,15 @@ from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.cli.up.missing_secrets import with_missing_secrets
 from threefold.cli.up.options import UpOptions
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import start_child
 from threefold.service.folder_services import running_services, stopped_services
 from threefold.service.sudo import as_root
-from threefold.service.systemctl import systemd_runs
 from threefold.setup.home import Home
 from threefold.supervisor import hand_over
 from threefold.supervisor.preflight import refusal
 from threefold.supervisor.survey import obstacles, standby_folder
-from threefold.supervisor.up_lock import AS_SERVICE, HeldLock, hold_up_lock, is_free
+from threefold.supervisor.up_lock import HeldLock, hold_up_lock, is_free, up_is_service
 
 if TYPE_CHECKING:
     from threefold.cli.up.services import Installer
@@ -91,7 +91,7 @@ def _run_servers(home: Home, given: UpOptions, lock: HeldLock) -> Installer:
 
 def _services_that_run(home: Home, given: UpOptions) -> list[str]:
     """The services of the folder, unless this process is one of them."""
-    is_service = AS_SERVICE in os.environ or (given.stores_only and "NOTIFY_SOCKET" in os.environ)
+    is_service = up_is_service() or (given.stores_only and "NOTIFY_SOCKET" in os.environ)
     return [] if is_service else running_services(home.folder)
 
 

@@ -13,9 +13,9 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up.question import answer_to, may_ask
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.service.sudo import as_root
-from threefold.service.systemctl import systemd_runs
 from threefold.setup.home import Home
 from threefold.supervisor.restarts import with_hint
 from threefold.workflows.status.setup_list import SetupItem

@@ -20,9 +20,9 @@ from threefold.engine.recover.folder.marker import read_marker
 from threefold.engine.recover.machine.first_checks import inaccessible_parent
 from threefold.kernel.errors import BadInput
 from threefold.postgres.binaries import account
-from threefold.setup.home import Home
 from threefold.setup.own_folders import own_parent
 from threefold.setup.service_state import production_dir, service_state_dir
+from threefold.workflows.deployment_reader import ownership_of
 
 _SYSTEM_FOLDERS: Final = ("/bin", "/boot", "/etc", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr", "/var/spool")
 _DEBIAN: Final = Path("/var/lib/postgresql")
@@ -45,7 +45,7 @@ def choose_folder(visit: Visit, site: Site, typed: str, action: str) -> Path:
 def folder_warnings(settings: Settings, site: Site, folder: Path) -> Iterator[str]:
     if _is_run_by_up(settings, site, folder):
         return
-    if Home(settings.folder, settings).owns_primary and site.data_dir:
+    if ownership_of(settings).owns_primary and site.data_dir:
         yield f"`threefold up` runs only the database in `{site.data_dir}`, and will not start this one"
     if parent := temporary_parent(folder):
         yield f"the system can empty `{parent}`: production needs a lasting folder"
@@ -107,7 +107,7 @@ def _check(visit: Visit, site: Site, folder: Path) -> None:
 
 def _is_run_by_up(settings: Settings, site: Site, folder: Path) -> bool:
     is_sites = site.data_dir is not None and os.path.realpath(folder) == os.path.realpath(site.data_dir)
-    return is_sites and Home(settings.folder, settings).owns_primary
+    return is_sites and ownership_of(settings).owns_primary
 
 
 def _how_to_allow() -> str:

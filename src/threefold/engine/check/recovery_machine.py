@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -11,6 +10,7 @@ from threefold.engine.recover.machine.needs import extensions_in_use, machine_ne
 from threefold.engine.recover.machine.requirements import database_names
 from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import in_image
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import slug
 from threefold.kernel.output.progress import NoProgress
@@ -71,7 +71,7 @@ async def _of_this_machine(record: ServerRecord, major: int, find_binaries: Call
         lacks = await check.lacks(record)
     except ThreefoldError as error:
         return [Finding("recovery-programs", Severity.WARNING, error.message, error.hint, subject=_THIS_MACHINE)]
-    rebuilds, remedy = _REBUILDS_IN_IMAGE if "THREEFOLD_IMAGE" in os.environ else _REBUILDS
+    rebuilds, remedy = _REBUILDS_IN_IMAGE if in_image() else _REBUILDS
     return [
         Finding(
             "recovery-programs",

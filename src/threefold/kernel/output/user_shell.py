@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel import local_files
-from threefold.kernel.installation import is_on_system_path, lasting_python
+from threefold.kernel.installation import in_image, is_on_system_path, lasting_python
 from threefold.kernel.output.hints import Shell
 
 SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -21,7 +21,7 @@ _FIRST_PERSON_UID: Final = 1000  # UID_MIN of login.defs; the users below it can
 
 def calling_shell(config: Path | None = None) -> Shell:
     """Describe the shell in which this command was typed. ``config``: the settings file that the command uses."""
-    if "THREEFOLD_IMAGE" in os.environ:
+    if in_image():
         return Shell()
     through_sudo = os.environ.get("SUDO_COMMAND", "")  # after `sudo -i`, this is the shell
     caller = os.environ.get("SUDO_UID", "")
@@ -36,7 +36,7 @@ def calling_shell(config: Path | None = None) -> Shell:
 def any_shell(config: Path) -> Shell:
     """Describe an administrator's new shell on this machine, for the reader of an alert or a page."""
     owner = _owner(config)
-    if "THREEFOLD_IMAGE" in os.environ or owner is None:
+    if in_image() or owner is None:
         return Shell()
     has_sudo = shutil.which("sudo", path=SYSTEM_PATH) is not None
     sudo = _sudo_as(owner) if has_sudo and owner < _FIRST_PERSON_UID else ""

@@ -100,7 +100,7 @@ def _was_disk(member: Member) -> bool:
 def _describe_system(tables: Tables, reading: Reading, *, owns_primary: bool) -> None:
     """Set [system]. After a fail-over, the site that was active last takes the first site's place."""
     system, promotion = tables["system"], reading.promotion
-    if system.get("data_dir") == "primary" and not owns_primary:
+    if system.get("data_dir") == local_files.PRIMARY and not owns_primary:
         del system["data_dir"]  # its stores are elsewhere, so `up` protects it like any existing database
     if promotion is not None and promotion.number > int(system.get("after_switch", 0)):
         first = system.get("site") or "primary"

@@ -18,9 +18,9 @@ from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.kernel.version import version
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.operations.upgrade.registration import pid_of, runs_here, started_at
-from threefold.workflows.boot_units import restart_advice
 from threefold.workflows.checks.context import Context
 from threefold.workflows.checks.settings_file import SettingsFile
+from threefold.workflows.deployment_reader import deployment_of
 
 OUTDATED: Final = "settings-outdated"
 UNUSABLE: Final = "settings-unusable"
@@ -113,7 +113,7 @@ def _differences(
             f"{OUTDATED}/{role}",
             Severity.WARNING,
             f"{service} {Phrase.STARTED_BEFORE} {', '.join(changed)}",
-            restart_advice(settings, verb),
+            deployment_of(settings).restart_advice(verb),
             "the change has no effect there",
             min_delay_s=_EDITING_S,
         )

@@ -18,11 +18,13 @@ from threefold.assembly.settings.sections import Settings
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import find_binaries
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
+from threefold.workflows.deployment_reader import ownership_of
 from threefold.workflows.disaster.stored_settings import read_newest
-from threefold.workflows.sheet.machine import compose_up, in_image, needs_of, port_of, runs_own_database
+from threefold.workflows.sheet.machine import compose_up, needs_of, port_of
 from threefold.workflows.sheet.page import Sheet, title_of, to_html
 from threefold.workflows.sheet.printed import file_sets, read_printed, record_printed
 from threefold.workflows.sheet.release import release_steps
@@ -37,7 +39,6 @@ from threefold.workflows.sheet.stores import (
 )
 
 SHEET: Final = Path(local_files.RECOVERY_SHEET)
-IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _COMPOSE_RUN: Final = "docker compose run --rm --no-deps"
 _CONTINUED: Final = " \\\n  "
 
@@ -124,7 +125,7 @@ def _first_command(settings: Settings) -> str:
 def later_commands(settings: Settings, folder: str, facts: ServerFacts, *options: str) -> list[str]:
     """The commands that follow `init --from-stores` for this folder. ``options``: further ones of `recover`."""
     has_only_disks = all(disk_of(settings, each) for each in settings.store)
-    if runs_own_database(settings) and (has_only_disks or settings.desk.here):
+    if ownership_of(settings).is_declared and (has_only_disks or settings.desk.here):
         return [shlex.join(["threefold", "up", folder, "--recover"])]
     if in_image():
         recover = ["recover", "--into", facts.folder_in_container, "--production", "--for-other-machine", *options]

@@ -12,14 +12,15 @@ from threefold.assembly.settings.sections import Site
 from threefold.engine.recover.folder.destination import existing_parent
 from threefold.engine.recover.folder.marker import read_marker
 from threefold.kernel.disk.file_lock import is_locked
+from threefold.kernel.installation import in_image
 
 
 def why_no_primary_here() -> str:
     """Return why this process must not start a primary, or "" if it may.
 
-    It must not if it has a container of its own (the Containerfile sets the variable).
+    It must not if it has a container of its own.
     """
-    return "a database in this container would end with it" if "THREEFOLD_IMAGE" in os.environ else ""
+    return "a database in this container would end with it" if in_image() else ""
 
 
 def why_not_here(site: Site, *, promoting: bool = False) -> str:

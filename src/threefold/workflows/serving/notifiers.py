@@ -14,7 +14,8 @@ from threefold.kernel.report import log_event
 from threefold.operations.monitoring.event_rules import EventRules
 from threefold.operations.monitoring.local_log import LocalLog
 from threefold.operations.monitoring.notifier import Grouping, Notifier
-from threefold.workflows.status.health import settings_file, setup_of
+from threefold.workflows.deployment_reader import deployment_of
+from threefold.workflows.status.health import setup_of
 
 
 def new_notifier(system: str, verb: str, clock: Clock) -> Notifier:
@@ -34,7 +35,7 @@ def apply_settings(notifier: Notifier, settings: Settings, clock: Clock) -> None
     rules = notifier.grouping.rules if notifier.grouping else EventRules()
     rules.setup = setup_of(settings)
     rules.reminder_s = alerts.reminder.total_seconds()
-    file = settings_file(settings)
+    file = deployment_of(settings).settings_file
     shell = any_shell(file) if file else Shell()
     notifier.grouping = Grouping(grouped, rules, LocalLog(guard_files(settings), clock), shell)
     notifier.grouping.local.reserve()

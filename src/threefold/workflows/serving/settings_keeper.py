@@ -29,6 +29,7 @@ from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import log_event
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import read_store_statuses
+from threefold.workflows.deployment_reader import ownership_of
 from threefold.workflows.disaster.recovery_sheet import facts_of_primary, has_sheet, refresh_sheet
 from threefold.workflows.disaster.stored_settings import StoredSettings, put_settings, read_newest
 from threefold.workflows.sheet.server import read_server
@@ -148,7 +149,7 @@ def _own_secrets(settings: Settings, access_keys: set[str]) -> dict[str, str]:
     recovered site reports to the desk from its first moment.
     """
     found = {}
-    for name in OWN_SECRETS if settings.system.data_dir == Path(local_files.PRIMARY) else ():
+    for name in OWN_SECRETS if ownership_of(settings).is_declared else ():
         with suppress(ThreefoldError):
             found[name] = settings.secret(local_files.secret_reference(name))
     if OWN_SECRETS[0] not in found:

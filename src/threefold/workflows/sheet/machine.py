@@ -11,10 +11,12 @@ from psycopg.conninfo import conninfo_to_dict
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.recover.machine import packages
 from threefold.engine.recover.machine.needs import Need, locales_in_use, module_needs
-from threefold.kernel.installation import Kind, how_to_get, install_command, installation_kind
+from threefold.kernel.installation import Kind, how_to_get, in_image, install_command, installation_kind
 from threefold.kernel.version import version
+from threefold.workflows.deployment_reader import ownership_of
 from threefold.workflows.sheet.server import ServerFacts
 
+IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _SERVICE: Final = re.compile(r"(?!localhost$)[A-Za-z][\w-]*")
 _PACKAGE_LISTS: Final = Need("Linux with systemd. These commands are for Debian and Ubuntu", "apt-get update")
 _APPLICATION_FIRST: Final = Need("The application, installed but stopped: its user must exist to own its files")
@@ -29,19 +31,9 @@ _KEY_FILES: Final = Need(
 )
 
 
-def in_image() -> bool:
-    """Decide whether this process runs in Threefold's image."""
-    return installation_kind() is Kind.IMAGE
-
-
-def runs_own_database(settings: Settings) -> bool:
-    """Decide whether `threefold up` runs the database itself, as for the included CRM."""
-    return str(settings.system.data_dir) == "primary"
-
-
 def has_database_service(settings: Settings) -> bool:
     """Decide whether the database is another service of a compose file."""
-    return in_image() and not runs_own_database(settings)
+    return in_image() and not ownership_of(settings).is_declared
 
 
 def port_of(settings: Settings) -> str:

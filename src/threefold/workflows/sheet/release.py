@@ -10,12 +10,12 @@ from threefold.engine.health.active_site import slot_name
 from threefold.engine.health.commit_rules import all_required, listed_standbys
 from threefold.engine.health.manager import Tool, is_ours
 from threefold.engine.health.manager_advice import NAMES
+from threefold.workflows.deployment_reader import ownership_of
 from threefold.workflows.sheet.machine import (
     database_service,
     has_database_service,
     host_of,
     port_of,
-    runs_own_database,
 )
 from threefold.workflows.sheet.page import Step
 from threefold.workflows.sheet.server import ServerFacts
@@ -57,6 +57,6 @@ def _psql(settings: Settings, facts: ServerFacts) -> str:
     login = [*port, "-U", facts.superuser, "postgres"]
     if has_database_service(settings):
         return shlex.join(["docker", "compose", "exec", database_service(settings), "psql", *login])
-    if facts.superuser == "postgres" and not runs_own_database(settings):
+    if facts.superuser == "postgres" and not ownership_of(settings).is_declared:
         return shlex.join(["sudo", "-u", "postgres", "psql", *port])
     return shlex.join(["psql", "-h", host_of(settings) or "localhost", *login])

@@ -16,9 +16,9 @@ from threefold.assembly.settings.store import Store
 from threefold.engine.recover.machine.needs import Need
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import in_image
 from threefold.kernel.output.words import together
 from threefold.workflows.sheet.authorities import BEGIN, MAX_PRINTED, own_authorities, read_certificates
-from threefold.workflows.sheet.machine import in_image
 from threefold.workflows.sheet.page import SheetStore
 
 _OWN_FILE: Final = "own.pem"

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import socket
 from collections.abc import Sequence
@@ -19,14 +18,15 @@ from threefold.assembly.settings.store import Store
 from threefold.engine.failover.agent_beacon import SILENCE_S
 from threefold.engine.health.checks import reported
 from threefold.kernel import local_files
+from threefold.kernel.installation import in_image, systemd_runs
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.words import sentence, together
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.storage.stores.address import is_loopback
-from threefold.workflows.boot_units import enabled_units, has_systemd, service_restart
 from threefold.workflows.checks.site_stores import site_finding, stores_at_site
+from threefold.workflows.deployment_reader import deployment_of
 from threefold.workflows.status.outside_watch import has_connected_site, has_outside_desk, has_outside_heartbeat
 
 _THIS_MACHINE: Final = "this machine"
@@ -74,14 +74,15 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     """Return the entries, without asking a store. ``config``: the settings file, by default the folder's own."""
     leader = status.leader.host if status and status.leader else ""
     faults = reported(status.leader.checks) if status and status.leader else ()
+    deployment = deployment_of(settings)
     host = Host(
-        enabled=frozenset(enabled_units(settings)),
-        has_systemd=has_systemd(),
-        is_container="THREEFOLD_IMAGE" in os.environ,  # set by the Containerfile
+        enabled=frozenset(deployment.units),
+        has_systemd=systemd_runs(),
+        is_container=in_image(),
         leader_elsewhere=leader if leader != socket.gethostname() else "",
         has_outside_heartbeat=has_outside_heartbeat(settings),
         watchers=_watchers(status, leader or socket.gethostname()) if status else None,
-        restart=service_restart(settings),
+        restart=deployment.service_restart,
         has_desk=has_outside_desk(settings) and all(each.id != "desk-away" for each in faults),
         has_site=has_connected_site(settings) and all(each.id != "site-silent" for each in faults),
     )

@@ -14,15 +14,14 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.files.sources.mounts import Mount, mount_with, own_mounts, parse_mounts
+from threefold.kernel.installation import in_image, systemd_runs
 
 # Docker, Podman and nerdctl; then the kubelet, and the provisioner of k3s.
 _VOLUME_PATH: Final = re.compile(
     r"/volumes/(?:[^/]+/){1,2}_data(?:/|$)|/pods/[^/]+/volume(?:s|-subpaths)/|/storage/pvc-[0-9a-f-]{36}"
 )
 _CONTAINER_MARKS: Final = (Path("/.dockerenv"), Path("/run/.containerenv"), Path("/run/secrets/kubernetes.io"))
-_SYSTEMD_MARK: Final = Path("/run/systemd/system")
 _SANDBOX_ROOTS: Final = {"squashfs", "tmpfs"}  # snaps and similar sandboxes use the host's accounts
-_IMAGE_VARIABLE: Final = "THREEFOLD_IMAGE"  # set by the Containerfile
 
 
 def is_volume_path(path: str) -> bool:
@@ -37,7 +36,7 @@ def is_volume(path: Path) -> bool:
     """
     real, own = Path(os.path.realpath(path)), own_mounts()
     mount = mount_with(real, own)
-    if is_volume_path(str(real)) or _IMAGE_VARIABLE in os.environ:  # our image has no account of the application
+    if is_volume_path(str(real)) or in_image():  # our image has no account of the application
         return True
     if mount is None:
         return False
@@ -51,7 +50,7 @@ def ends_with_container(path: Path) -> bool:
     mount = mount_with(Path(os.path.realpath(path)), own_mounts())
     if mount is None or mount.place != Path("/"):
         return False
-    return _IMAGE_VARIABLE in os.environ or ("overlay" in mount.kind and _runs_in_container())
+    return in_image() or ("overlay" in mount.kind and _runs_in_container())
 
 
 def is_shared(path: Path, own: Sequence[Mount], other: Sequence[Mount]) -> bool:
@@ -80,7 +79,7 @@ def _runs_in_container() -> bool:
 
     A container with systemd has the accounts of its applications.
     """
-    return any(map(os.path.exists, _CONTAINER_MARKS)) and not os.path.exists(_SYSTEMD_MARK)  # noqa: PTH110 - never raises
+    return any(map(os.path.exists, _CONTAINER_MARKS)) and not systemd_runs()
 
 
 def _other_namespaces(device: bytes) -> Iterator[list[Mount]]:

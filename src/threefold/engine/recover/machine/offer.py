@@ -18,6 +18,7 @@ from threefold.engine.recover.machine.needs import locales_in_use, preloaded_lib
 from threefold.engine.recover.machine.packages import Installer, for_complete_build
 from threefold.engine.recover.machine.requirements import Offer
 from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import Binaries, installed_extensions, library_folder
 from threefold.postgres.build import missing_options
 from threefold.postgres.server.accepted_settings import rejected_settings
@@ -110,7 +111,7 @@ def offers_all(offer: Offer, old: Installation) -> bool:
 
 def _installer() -> Installer:
     """Find out how software is installed on this machine: with apt, with dnf, or by rebuilding Threefold's image."""
-    if "THREEFOLD_IMAGE" in os.environ:  # set by the Containerfile
+    if in_image():
         return Installer.IMAGE
     return Installer.DNF if shutil.which("dnf") and not shutil.which("apt-get") else Installer.APT
 
