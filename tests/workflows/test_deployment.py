@@ -5,9 +5,11 @@ from pathlib import Path
 import pytest
 
 from threefold.assembly.settings.sections import Settings, load
+from threefold.engine.production.standing import Role, Standing
 from threefold.workflows import deployment_reader
 from threefold.workflows.deployment import RESTART_UP, Deployment, Runner
 from threefold.workflows.deployment_reader import deployment_of
+from threefold.workflows.production import standing_reason
 
 KEY_OF_INIT = "keys/master.key"
 OWN_PRIMARY = 'data_dir = "primary"'
@@ -83,3 +85,12 @@ def test_a_restart_of_up_does_not_reach_a_sentinel() -> None:
     deployment = Deployment("crm", Path("/srv/crm"), up_has_started=True)
     assert deployment.restart_advice() == RESTART_UP
     assert deployment.restart_advice("sentinel") == "restart `threefold sentinel`"
+
+
+@pytest.mark.parametrize(("files", "can_detach"), [((), True), (("primary/x", "secrets/postgres.password"), False)])
+def test_a_copy_is_told_to_detach_only_if_down_accepts_that(
+    tmp_path: Path, files: tuple[str, ...], can_detach: bool
+) -> None:
+    settings = system_in(tmp_path, "up.lock", *files, system=f'data_dir = "{tmp_path}/primary"')
+    remedy = standing_reason(Standing(Role.COPY), None, settings).remedy
+    assert ("--release --drop-slot" in remedy) is can_detach

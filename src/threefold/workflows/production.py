@@ -22,7 +22,7 @@ from threefold.engine.production.wording import advice, explanation
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.workflows.deployment_reader import deployment_of, ownership_of
+from threefold.workflows.deployment_reader import deployment_of
 from threefold.workflows.idle_leader import awake_leader
 
 _TIMEOUT_S: Final = 15.0
@@ -30,9 +30,10 @@ _TIMEOUT_S: Final = 15.0
 
 def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Finding:
     """Explain why a copy or a replaced primary is not protected, with this user's commands."""
-    if deployment_of(settings).up_has_started:
+    deployment = deployment_of(settings)
+    if deployment.up_has_started:
         folder = quote(str(settings.folder))
-        runs_only_with_up = ownership_of(settings).is_declared
+        runs_only_with_up = deployment.ownership.owns_primary
         detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
