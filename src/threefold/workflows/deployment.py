@@ -31,7 +31,9 @@ class Runner(Enum):
 class Ownership:
     """What shows whether the database belongs to the folder, as that of the included CRM does."""
 
-    is_declared: bool = False  # [system] data_dir names primary/, as `init` writes it without --database
+    # [system] data_dir names primary/, as `init` writes it without --database. A new machine learns only this from the
+    # stored settings, so the recovery sheet and the stored secrets depend on it alone.
+    is_declared: bool = False
     has_folder: bool = False  # primary/ exists
     has_password: bool = False  # the folder has the superuser's password, which `init` writes only without --database
 
@@ -65,6 +67,11 @@ class Deployment:
         if self.units.keys() & {"protect", "up"}:
             return Runner.SERVICES
         return Runner.UP if self.up_has_started else Runner.BY_HAND
+
+    @property
+    def services_replace_up(self) -> bool:
+        """Whether each server has a service of its own. For a folder with its own primary, one service runs `up`."""
+        return self.runner is Runner.SERVICES and "up" not in self.units
 
     @property
     def has_own_folder(self) -> bool:

@@ -26,7 +26,7 @@ from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
 from threefold.supervisor.up_lock import is_free
 from threefold.workflows.checks.site_stores import site_finding
-from threefold.workflows.deployment_reader import ownership_of
+from threefold.workflows.deployment_reader import deployment_of, ownership_of
 from threefold.workflows.status.all_systems import read_systems
 from threefold.workflows.status.collector import open_for_status, read_protection, read_status
 
@@ -103,5 +103,7 @@ def _all_systems(given: StatusOptions) -> list[ProtectionStatus]:
 
 def up_is_stopped(settings: Settings) -> bool:
     """Whether `threefold up` manages the system of these settings, but does not run now."""
-    managed_by_up = any((settings.folder / local_files.STORAGE / store.name).is_dir() for store in settings.store)
-    return managed_by_up and is_free(settings.folder)
+    if deployment_of(settings).services_replace_up:
+        return False
+    has_local_stores = any((settings.folder / local_files.STORAGE / store.name).is_dir() for store in settings.store)
+    return has_local_stores and is_free(settings.folder)
