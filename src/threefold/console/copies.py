@@ -9,7 +9,7 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.assembly.bootstrap.web import copies_folder
+from threefold.assembly.bootstrap.console_folder import copies_folder
 from threefold.assembly.settings.sections import Settings
 from threefold.console.jobs.record import ID
 from threefold.console.visit import Visit

@@ -13,11 +13,11 @@ from typing import Final
 
 from threefold.assembly.bootstrap.calls import spool_folders
 from threefold.assembly.bootstrap.components import site_of
+from threefold.assembly.bootstrap.console_folder import STATE_DIR, console_folder_of
 from threefold.assembly.bootstrap.crm_plugin import required_crm, runs_crm
 from threefold.assembly.bootstrap.file_paths import files_folder, folders_written_at
 from threefold.assembly.bootstrap.guard import guard_folder
 from threefold.assembly.bootstrap.site_paths import data_dir_of
-from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.assembly.settings.web import Console
 from threefold.kernel import local_files

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.assembly.bootstrap.web import STATE_DIR, console_folder_of
+from threefold.assembly.bootstrap.console_folder import STATE_DIR, console_folder_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.recover.folder.lasting_place import parent_among
 from threefold.setup.service_state import service_state_dir

@@ -1,19 +1,15 @@
-"""The address and the certificate of the plan's server or the console, and the console's folder."""
+"""The address and the certificate of the plan's server or the console."""
 
 from __future__ import annotations
 
 import socket
 from pathlib import Path
-from typing import Final
 
 from threefold.assembly.settings.desk import Desk
-from threefold.assembly.settings.web import Console, WebServer
-from threefold.kernel import local_files
+from threefold.assembly.settings.web import WebServer
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
 from threefold.ui.web import server
-
-STATE_DIR: Final = Path("/var/lib/threefold")
 
 
 def listener_of(section: WebServer, address: str, *, or_free_port: bool = False) -> socket.socket:
@@ -38,23 +34,6 @@ def certificate_of(section: WebServer | Desk, folder: Path) -> tuple[Path, Path]
     key = section.tls_key or section.tls_certificate
     files = folder / section.tls_certificate.expanduser(), folder / key.expanduser()
     return server.check_certificate(files, _name(section))
-
-
-def console_folder_of(section: Console, settings_folder: Path, config: Path | None) -> Path:
-    """Return the folder in which the console keeps its links, jobs and copies.
-
-    ``config`` is the settings file of the console's one system, or None for all systems in ``settings_folder``.
-    """
-    if section.folder is not None:
-        return settings_folder / section.folder.expanduser()
-    name = local_files.CONSOLE
-    if config is not None and config.stem != Path(local_files.SETTINGS).stem:
-        name += f"-{config.stem}"
-    return (STATE_DIR if settings_folder.is_relative_to("/etc") else settings_folder) / name
-
-
-def copies_folder(console_folder: Path, system: str) -> Path:
-    return console_folder.absolute() / "copies" / system
 
 
 def _name(section: WebServer | Desk) -> str:

@@ -10,7 +10,8 @@ from functools import partial
 from pathlib import Path
 
 from threefold.assembly.bootstrap import keys
-from threefold.assembly.bootstrap.web import certificate_of, console_folder_of, listener_of
+from threefold.assembly.bootstrap.console_folder import console_folder_of
+from threefold.assembly.bootstrap.web import certificate_of, listener_of
 from threefold.assembly.settings.host import load_host_console
 from threefold.assembly.settings.web import Console as ConsoleSection
 from threefold.cli.console.options import ConsoleOptions

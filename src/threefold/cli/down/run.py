@@ -88,7 +88,7 @@ def _stop_servers(home: Path, output: Output) -> list[str]:
 
 def _copy_folders(home: Path) -> list[Path]:
     """The folders with the console's copies. If the settings are invalid, those in the console's default folder."""
-    from threefold.assembly.bootstrap.web import console_folder_of, copies_folder  # noqa: PLC0415 - slow imports
+    from threefold.assembly.bootstrap.console_folder import console_folder_of, copies_folder  # noqa: PLC0415 - slow
     from threefold.assembly.settings.sections import load  # noqa: PLC0415
 
     try:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from threefold.assembly.bootstrap.web import STATE_DIR
+from threefold.assembly.bootstrap.console_folder import STATE_DIR
 from threefold.cli.service.options import UnitOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output

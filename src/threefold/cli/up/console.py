@@ -6,7 +6,7 @@ import shlex
 from contextlib import suppress
 from typing import Final
 
-from threefold.assembly.bootstrap.web import console_folder_of
+from threefold.assembly.bootstrap.console_folder import console_folder_of
 from threefold.cli.shared.output import Output
 from threefold.console.folder import LOCK, last_url, note_url
 from threefold.console.links import Links, Role
