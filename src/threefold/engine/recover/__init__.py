@@ -1,8 +1,8 @@
 """Restores a working PostgreSQL from the snapshots and the log in the stores (docs/reference/format-vault.md).
 
 Begin with `request.py`, which says what a caller asks for and gets back. `run.py` carries out a request from start to
-end. It leaves everything before the start of the server to `placement.py`. These two call the following steps, and each
-step is a package whose docstring describes its files:
+end. It leaves the choices and the checks to `planning.py`, and the writing of the folder to `placement.py`. These three
+call the following steps, and each step is a package whose docstring describes its files:
 
 1. `point` finds the snapshot and the part of the log for the target, and describes them with the types of `plan`.
 2. `machine` checks that this machine can run the server.

@@ -11,26 +11,27 @@ import os
 import shlex
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
+from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.engine.recover.folder.destination import Destination
-from threefold.engine.recover.folder.marker import SavedVerdict, read_marker
 from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.first_checks import check_first, inaccessible_parent
 from threefold.engine.recover.placement import Placement
 from threefold.engine.recover.plan.log import LogOpener, only_store, open_quorum_log
 from threefold.engine.recover.plan.targets import Pinned
+from threefold.engine.recover.planning import Planner
 from threefold.engine.recover.point.point_search import PointSearch
-from threefold.engine.recover.point.verdict import verdict_of
+from threefold.engine.recover.point.verdict import Verdict, verdict_of
 from threefold.engine.recover.recording_progress import RecordingProgress
-from threefold.engine.recover.replay.completion import (
-    unlock,
-)
+from threefold.engine.recover.replay.completion import Replay, unlock
+from threefold.engine.recover.replay.indexes import IndexRebuild
 from threefold.engine.recover.replay.opening import Opening
 from threefold.engine.recover.replay.overlap import StartOver
 from threefold.engine.recover.replay.private_replay import NO_OUTBOUND
+from threefold.engine.recover.replay.start import Promoted
 from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
-from threefold.engine.recover.reuse.old_folder import find_old_folder
+from threefold.engine.recover.reuse.old_folder import OldFolder, find_old_folder
 from threefold.engine.recover.settings.connections import Connections
 from threefold.engine.recover.settings.server_files import ServerFiles
 from threefold.engine.recover.wal.stop_point import shown
@@ -45,6 +46,18 @@ from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 
 _REPLAY_LOG: Final = "threefold-replay.log"
+
+
+@dataclass(frozen=True, slots=True)
+class _Folder:
+    """Describes the recovered folder. ``server`` and ``promoted`` are set once a server is open on it."""
+
+    replay: Replay
+    indexes: IndexRebuild | None
+    files: ServerFiles
+    owner: Account | None
+    server: Server | None = None
+    promoted: Promoted | None = None
 
 
 async def recover(
@@ -88,113 +101,149 @@ async def _recover(
     ``may_overlap`` allows the replay to begin before the log is fetched; the attempt can then raise StartOver.
     ``tasks`` ends the background work when the attempt is over.
     """
-    target, into, start, protected, clock = request.target, request.into, request.start, request.protected, vault.clock
-    old = find_old_folder(into, request.tablespaces, reuse=request.reuse)
-    check_first(
-        into, start.listening if start else None, start.run_as if start else None, checked=bool(old and old.control)
+    # Check what needs no store, and begin to find out whether the old server still works.
+    old = find_old_folder(request.into, request.tablespaces, reuse=request.reuse)
+    _check_folder_and_addresses(request, old)
+    connections = _begin_deciding_connections(request, vault.clock, progress_log)
+    tasks.callback(connections.end)
+
+    # Choose the snapshot and the log, and write them into the folder.
+    try:
+        planner = Planner(request, vault, search, progress_log, connections, old, tasks)
+        with progress_log.phase("plan"):
+            planned = await planner.plan(may_overlap=may_overlap)
+        work = Placement(request, planned, vault, search, progress_log, connections, tasks)
+        fetched, replay = await work.place()
+        # With a `rest` of the log, this is decided when that has been fetched.
+        indexes = None if work.rest else await work.index_rebuild(planned.plan, replay)
+    except (Damaged, NotFound) as error:
+        raise await search.with_newest_point(error, request.into) from error
+
+    # Replay the log and open the server, or leave that to the user.
+    done = await _complete(work, replay, indexes)
+    _note_lost_slots(work)
+
+    # Say whether commits are lost, and mark the folder as finished.
+    stop = done.replay.stop
+    verdict = verdict_of(
+        planned.plan, stop, search.report, progress_log.notes, has_limit=search.has_limit, is_copy=connections.isolated
     )
+    work.finish(stop, verdict, done.indexes)
+    return _result(work, done, fetched, verdict)
+
+
+def _check_folder_and_addresses(request: RecoveryRequest, old: OldFolder | None) -> None:
+    """Refuse a target folder, a user or an address that the recovery could not use. Raises BadInput or Refused."""
+    may_be_replaced = old is not None and old.is_intact
+    if request.start:
+        check_first(request.into, request.start.listening, request.start.run_as, checked=may_be_replaced)
+    else:
+        check_first(request.into, None, checked=may_be_replaced)
+
+
+def _begin_deciding_connections(request: RecoveryRequest, clock: Clock, progress: Progress) -> Connections:
+    """Begin to decide whether the recovered server takes the old one's place, or is an isolated copy."""
     connections = Connections.of(
-        protected,
+        request.protected,
         clock,
-        progress_log,
+        progress,
         production=request.production,
         drill=request.drill,
         isolated=request.isolated,
-        pinned=isinstance(target, Pinned),
+        pinned=isinstance(request.target, Pinned),
     )
     connections.last_check = request.last_check
-    work = Placement(vault, search, progress_log, into, connections, old, tasks, may_overlap)
-    tasks.callback(work.end)
-    try:
-        plan, destination, binaries = await work.plan(request)
-        fetched, replay = await work.place(request, plan, destination)
-        indexes = None if work.rest else await work.index_rebuild(request, plan, replay)
-    except (Damaged, NotFound) as error:
-        raise await search.with_newest_point(error, into) from error
+    return connections
 
-    destination, owner = replay.destination, account(start.run_as) if start else _later_user()
-    server = _server(start, binaries, destination, clock) if start and binaries else None
-    files = work.server_files(plan, replay, start)
+
+async def _complete(work: Placement, replay: Replay, indexes: IndexRebuild | None) -> _Folder:
+    """Write the server's settings, and open the server if the request asks for that.
+
+    After a failure before the target is reached, no server can start on the folder.
+    """
+    start = work.request.start
+    binaries = work.planned.binaries
+    destination = replay.destination
+    owner = account(start.run_as) if start else _later_user()
+    server = _server(start, binaries, destination, work.vault.clock) if start and binaries else None
+    placed = _Folder(replay, indexes, work.server_files(replay), owner)
     try:
         if work.rest is None:  # otherwise the fetch may still fail, and `Placement` makes this call after it
-            work.before_opening(request, plan, replay)
+            work.before_opening(work.planned.plan, replay)
         if server:
-            opening = Opening(
-                server,
-                plan,
-                replay,
-                files,
-                connections,
-                clock,
-                progress_log,
-                indexes,
-                work.selected,
-                work.rest,
-                request.drill,
-            )
-            with progress_log.phase("replay"):
-                promoted = await opening.run(work.record)
-            replay, indexes = opening.replay, opening.indexes
-        else:
-            promoted = None
-            await _leave_to_user(work, destination, files, binaries, owner)
-            if replay.creates_database:
-                progress_log.note(
-                    "the log creates a database. If that is a copy of another one, its sequences may be behind its "
-                    f"rows: recover with --start, or {MANUAL_REPAIR}"
-                )
+            return await _open(work, placed, server)
+        await _leave_to_user(work, placed)
     except BaseException:
         if (destination.into / "recovery.signal").exists():  # PostgreSQL removes it when it has reached the target
             destination.withhold()
         raise
-    for slot in work.record.slots if work.record else ():
-        progress_log.note(
+    return placed
+
+
+async def _open(work: Placement, placed: _Folder, server: Server) -> _Folder:
+    """Let ``server`` replay the log, and open it for clients."""
+    opening = Opening(
+        server,
+        work.planned.plan,
+        placed.replay,
+        placed.files,
+        work.connections,
+        work.vault.clock,
+        work.progress,
+        placed.indexes,
+        work.planned.selected,
+        work.rest,
+        work.request.drill,
+    )
+    with work.progress.phase("replay"):
+        promoted = await opening.run(work.record)
+    # A replay that began early knows its end and its indexes only now.
+    return replace(placed, replay=opening.replay, indexes=opening.indexes, server=server, promoted=promoted)
+
+
+def _note_lost_slots(work: Placement) -> None:
+    """Tell the user how to create each logical replication slot of the old server again."""
+    if work.record is None:
+        return
+    for slot in work.record.slots:
+        work.progress.note(
             f"the logical replication slot {slot.slot_name} is not recovered, because base backups do not contain "
             f"slots; create it again in database {slot.database}, and restart its consumer from the beginning: "
             f"{slot.statement()}"
         )
-    stop, moment = replay.stop, work.moment(plan, replay.stop)
-    verdict = verdict_of(
-        plan, stop, search.report, progress_log.notes, has_limit=search.has_limit, is_copy=connections.isolated
-    )
-    preparation = work.prepared()
-    marker = preparation.marker
-    marker.reused = None
-    marker.isolated = connections.isolated
-    marker.verdict = SavedVerdict(as_of=verdict.as_of, loss=verdict.loss, is_warning=verdict.is_warning)
-    if request.files:
-        marker.files = work.pending_files(request, plan, stop)
-        marker.index_warnings = indexes.warnings() if indexes else []
-        unfinished = read_marker(destination.into)
-        marker.replay_end = unfinished.replay_end  # for reuse/outdated.py
-        marker.segment_size = unfinished.segment_size
-    preparation.finish(clock.now())
+
+
+def _result(work: Placement, done: _Folder, fetched: int, verdict: Verdict) -> RecoveryResult:
+    """Describe the finished recovery for the caller. ``fetched`` is the number of the snapshot's bytes fetched."""
+    plan = work.planned.plan
+    selected = work.planned.selected
+    stop = done.replay.stop
     return RecoveryResult(
         snapshot=plan.snapshot.id,
-        target=str(target),
-        into=destination.into,
+        target=str(work.request.target),
+        into=work.planned.destination.into,
         system_identifier=plan.snapshot.system_identifier,
         major=plan.snapshot.major,
         timeline=stop.timeline,
         wal_start=plan.start,
         wal_end=stop.end,
         last_commit=shown(stop.last_commit),
-        promoted=promoted,
+        promoted=done.promoted,
         bytes_needed=plan.snapshot.size,
         bytes_fetched=fetched,
         bytes_from=dict(work.vault.reader.bytes_from),
-        seconds=progress_log.seconds,
-        notes=tuple(progress_log.notes),
-        connections=connections,
+        seconds=work.progress.seconds,
+        notes=tuple(work.progress.notes),
+        connections=work.connections,
         slots=work.record.slots if work.record else (),
-        server=None if files.for_patroni else server,
+        server=None if done.files.for_patroni else done.server,
         plan=plan,
-        owner=owner.name if owner else "root",
-        tablespaces=replay.tablespaces,
-        moment=moment,
-        manager=files.manager,
-        databases_left_out=work.selected.dropped if work.selected else (),
-        indexes=indexes,
+        owner=done.owner.name if done.owner else "root",
+        tablespaces=done.replay.tablespaces,
+        moment=work.moment(plan, stop),
+        manager=done.files.manager,
+        databases_left_out=selected.dropped if selected else (),
+        indexes=done.indexes,
         verdict=verdict,
     )
 
@@ -208,27 +257,38 @@ def _later_user() -> Account | None:
     return None if os.geteuid() == 0 and user.name == "nobody" else user
 
 
-async def _leave_to_user(
-    work: Placement, destination: Destination, files: ServerFiles, binaries: Binaries | None, owner: Account | None
-) -> None:
+async def _leave_to_user(work: Placement, placed: _Folder) -> None:
     """Complete the folder of a recovery that starts no server, so that the user can start PostgreSQL on it.
 
-    This writes the settings, gives the files to ``owner``, and notes the commands that the user still has to run.
+    This writes the settings, gives the files to their owner, and notes the commands that the user still has to run.
     """
+    destination = placed.replay.destination
     with disk_errors(destination.into):
-        if binaries:
-            await files.write_for_user(Server(binaries, destination.into, 0), work.record)
+        if binaries := work.planned.binaries:
+            await placed.files.write_for_user(Server(binaries, destination.into, 0), work.record)
         else:
-            files.write(work.record)
-        if owner:
-            await asyncio.to_thread(destination.hand_over, owner)
+            placed.files.write(work.record)
+        if placed.owner:
+            await asyncio.to_thread(destination.hand_over, placed.owner)
         unlock(destination)
+    _note_missing_access(destination, placed.owner, work.progress)
+    if placed.replay.creates_database:
+        work.progress.note(
+            "the log creates a database. If that is a copy of another one, its sequences may be behind its "
+            f"rows: recover with --start, or {MANUAL_REPAIR}"
+        )
+
+
+def _note_missing_access(destination: Destination, owner: Account | None, progress: Progress) -> None:
+    """Tell the user which commands give PostgreSQL's user access to the folders, if any is needed."""
     if owner is None:
         folders = shlex.join(map(str, destination.roots()))
-        work.progress_log.note(f"this machine has no user postgres yet; before the start: chown -R postgres: {folders}")
+        progress.note(f"this machine has no user postgres yet; before the start: chown -R postgres: {folders}")
         return
-    for closed in dict.fromkeys(filter(None, (inaccessible_parent(owner, root) for root in destination.roots()))):
-        work.progress_log.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
+    parents = [inaccessible_parent(owner, root) for root in destination.roots()]
+    for closed in dict.fromkeys(parents):  # several folders can be below the same one
+        if closed:
+            progress.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
 
 
 def _server(start: ServerOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:

@@ -36,6 +36,11 @@ class OldFolder:
     control: bytes = b""
 
     @property
+    def is_intact(self) -> bool:
+        """Tell whether the old database is still whole, because no attempt has begun to replace it."""
+        return bool(self.control)
+
+    @property
     def shut_down(self) -> bool:
         """Tell whether the old server was shut down cleanly as a primary, by the state in its control file."""
         return bool(_CONTROL.unpack_from(self.control)[1] == _SHUT_DOWN)
