@@ -1,0 +1,177 @@
+"""Assembles what `threefold recover` prints at its end: the result, and the steps that the user has to take next."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from rich.console import RenderableType
+from rich.markup import escape
+
+from threefold.cli.recover import managed
+from threefold.cli.recover.admission import why_closed
+from threefold.cli.recover.boot import Boot, present_boot, start_of_copy
+from threefold.cli.recover.early_start import Report
+from threefold.cli.recover.files import FilesOutcome
+from threefold.cli.recover.options import RecoverOptions
+from threefold.cli.recover.protection_steps import protection_steps
+from threefold.cli.recover.result import database_lines, details, facts, loss_lines, successor_line
+from threefold.cli.shared.terminal import Terminal
+from threefold.engine.files.restoring.hold import on_lines
+from threefold.engine.recover.machine.clusters import debian_clusters
+from threefold.engine.recover.request import RecoveryResult
+from threefold.setup.from_stores.successor import has_source, is_recovered
+
+UNCONFIRMED_UPLOADS: Final = (
+    "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "
+    "incomplete one; that commit was never confirmed by the stores"
+)
+_NO_FILES: Final = "Files outside the database, such as attachments and keys, are not recovered."
+
+
+def recovery_report(
+    given: RecoverOptions,
+    recovery: RecoveryResult,
+    superuser: Callable[[], str],
+    files: FilesOutcome,
+    *,
+    boot: Boot | None,
+    is_latest: bool,
+    reused: bool,
+) -> Report:
+    """Return the result of a recovery, as JSON fields and as text. ``reused``: it has replaced a database."""
+    if files.sets:
+        recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
+        if is_latest:
+            recovery = replace(recovery, notes=(*recovery.notes, UNCONFIRMED_UPLOADS))
+    closed = _why_no_client(recovery, boot, reused=reused)
+    steps = _next_steps(given, recovery, files, boot, superuser(), is_closed=bool(closed))
+    fields = {
+        **facts(recovery),
+        "admits_no_client": closed or None,
+        "files": files.facts(),
+        "boot": boot.facts() if boot else None,
+        "next_steps": without_markup(steps),
+    }
+    lines = _result_lines(given, recovery, files, boot, closed)
+    lines += map(on_lines, steps)
+    return fields, lines
+
+
+def _why_no_client(recovery: RecoveryResult, boot: Boot | None, *, reused: bool) -> str:
+    """Say why the recovered server admits no client; return "" if it may admit one, or if that is unknown."""
+    if not recovery.server:
+        return ""
+    keeps_its_unit = reused and boot is not None and boot.unit
+    if keeps_its_unit and _has_rules_in_etc(recovery.into):
+        return ""  # the rules in the data folder are not in force
+    return why_closed(recovery.into)
+
+
+def _has_rules_in_etc(folder: Path) -> bool:
+    """Decide whether a cluster of Debian runs this folder with the pg_hba.conf in /etc/postgresql."""
+    return any(each.has_folder(folder) and not each.reads_data_folder for each in debian_clusters())
+
+
+def _result_lines(
+    given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome, boot: Boot | None, closed: str
+) -> list[RenderableType]:
+    """Return the text that precedes the next steps. ``closed`` says why the server admits no client."""
+    lines: list[RenderableType] = []
+    if given.output.shows_details:
+        lines += details(recovery)
+    lines.append("")
+    lines += database_lines(recovery, given.port if given.start else None, closed=closed)
+    lines += boot.statements() if boot else start_of_copy(given, recovery)
+    lines += _index_lines(recovery)
+    lines += files.lines() or [_NO_FILES]
+    lines += loss_lines(recovery.verdict)
+    if not recovery.connections.isolated:
+        lines += ["", successor_line(recovery, is_named=is_recovered(given.settings))]
+    return lines
+
+
+def _index_lines(recovery: RecoveryResult) -> list[str]:
+    """List the rebuilt indexes and their faults."""
+    if recovery.indexes is None:
+        return []
+    outcome = [escape(each) for each in recovery.indexes.outcome()]
+    databases = len(recovery.indexes.rebuilt)  # the outcome begins with one sentence for each
+    rebuilt = [f"{each}." for each in outcome[:databases]]
+    faults = [f"[yellow]Warning:[/] {each}" for each in outcome[databases:]]
+    return rebuilt + faults
+
+
+def _next_steps(
+    given: RecoverOptions,
+    recovery: RecoveryResult,
+    files: FilesOutcome,
+    boot: Boot | None,
+    superuser: str,
+    *,
+    is_closed: bool,
+) -> list[str]:
+    """List what the user has to do after the recovery, in order."""
+    steps = []
+    if is_closed:
+        reload = f"kill -HUP $(head -1 {shlex.quote(str(recovery.into / 'postmaster.pid'))})"
+        steps.append(f"To admit clients, add a rule for them to pg_hba.conf, and reload:  {escape(reload)}")
+    if boot:
+        steps += boot.steps()
+    if not recovery.connections.isolated:
+        steps += _successor_steps(given, recovery, files, superuser)
+    steps += managed.next_steps(recovery, given.settings, as_method=given.datadir is not None)
+    if has_source(given.settings, given.config):
+        port = given.port if given.start else None
+        steps.append(
+            f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
+        )
+    if boot and boot.by == "systemd":  # the protection has to start at boot, too
+        steps = [_with_service(each) for each in steps]
+    return steps
+
+
+def _with_service(step: str) -> str:
+    """Add --service to a step that ends with the command `threefold up ... --admin ROLE`."""
+    return f"{step} --service" if re.search(r"--admin \S+$", step) else step
+
+
+def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome, superuser: str) -> list[str]:
+    """List the steps that protect a successor. For the database of a cluster manager, managed.py has them."""
+    if recovery.manager or not recovery.server:
+        return files.next_steps(given.settings, superuser, managed=bool(recovery.manager))
+    return protection_steps(given.settings, given.config, files, superuser)
+
+
+def files_report(
+    given: RecoverOptions, folder: Path, earlier: list[str], superuser: Callable[[], str], files: FilesOutcome
+) -> Report:
+    """Return the result of a run that has restored only the files. ``earlier`` has the warnings of the earlier run."""
+    boot = present_boot(given, folder) if given.production else None
+    steps: list[str] = []
+    lines = [f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started."]
+    if boot:
+        steps = boot.steps() + protection_steps(given.settings, given.config, files, superuser())
+        lines += boot.statements()
+    lines += files.lines()
+    lines += earlier
+    if steps:
+        lines.append("Skip what you have done since the earlier run; `threefold status` shows the protection.")
+        lines += map(on_lines, steps)
+    fields = {
+        "into": folder,
+        "files_only": True,
+        "files": files.facts(),
+        "boot": boot.facts() if boot else None,
+        "next_steps": without_markup(steps),
+    }
+    return fields, lines
+
+
+def without_markup(lines: list[str]) -> list[str]:
+    """Return the lines as plain text."""
+    return [Terminal().render_str(line).plain for line in lines]
