@@ -31,17 +31,18 @@ def why_closed(data_dir: Path) -> str:
     """Why no client can log in, with the remedy. Empty if some rule may admit one."""
     hba = data_dir / "pg_hba.conf"
     try:
-        settings, text = effective(data_dir), hba.read_text(errors="replace")
+        settings = effective(data_dir)
+        text = hba.read_text(errors="replace")
     except OSError:
         return ""
     if may_admit(text, settings):
         return ""
     addresses = settings.get("listen_addresses", "localhost")
-    ways = [
-        f"it listens on {addresses or 'no address'}",
-        *["has no Unix socket"] * (not settings.get("unix_socket_directories", "default")),
-        *["has no TLS"] * (not _has_tls(settings)),
-    ]
+    ways = [f"it listens on {addresses or 'no address'}"]
+    if not _has_socket(settings):
+        ways.append("has no Unix socket")
+    if not _has_tls(settings):
+        ways.append("has no TLS")
     return f"no rule in {hba} fits this machine, where {' and '.join(ways)}"
 
 
@@ -52,13 +53,33 @@ def may_admit(hba: str, settings: Mapping[str, str]) -> bool:
     except ValueError:
         return True
     rules = list(filter(None, rules))
-    if any(rule[0].startswith("include") or len(rule) < (4 if rule[0] == "local" else 5) for rule in rules):
+    if not all(_can_be_judged(rule) for rule in rules):
         return True
-    listed = setting_list(settings.get("listen_addresses", "localhost"))
-    sources = [each for name in listed for each in (_LOOPBACK.get(name, [name]) if _is_local(name) else [None])]
-    ways: list[tuple[str, str | None]] = [("socket", None)] * bool(settings.get("unix_socket_directories", "default"))
-    ways += [(way, source) for source in sources for way in ("plain", *["tls"] * _has_tls(settings))]
-    return any(_admits([rule for rule in rules if rule[0] in _KINDS[way]], source, settings) for way, source in ways)
+    for way, source in _ways_in(settings):
+        of_this_way = [rule for rule in rules if rule[0] in _KINDS[way]]
+        if _admits(of_this_way, source, settings):
+            return True
+    return False
+
+
+def _can_be_judged(rule: Sequence[str]) -> bool:
+    """Decide whether a line of pg_hba.conf is a whole rule, and no include."""
+    min_fields = 4 if rule[0] == "local" else 5  # a rule for TCP also has an address
+    return not rule[0].startswith("include") and len(rule) >= min_fields
+
+
+def _ways_in(settings: Mapping[str, str]) -> list[tuple[str, str | None]]:
+    """List how a client can connect: a key of `_KINDS`, and the client's address, or None if that can be any."""
+    ways: list[tuple[str, str | None]] = []
+    if _has_socket(settings):
+        ways.append(("socket", None))
+    for name in setting_list(settings.get("listen_addresses", "localhost")):
+        sources: Sequence[str | None] = _LOOPBACK.get(name, [name]) if _is_local(name) else [None]
+        for source in sources:
+            ways.append(("plain", source))
+            if _has_tls(settings):
+                ways.append(("tls", source))
+    return ways
 
 
 def _admits(rules: Sequence[list[str]], source: str | None, settings: Mapping[str, str]) -> bool:
@@ -82,7 +103,9 @@ def _match_address(fields: list[str], source: str | None) -> tuple[bool | None, 
             ipaddress.ip_address(address)
             mask, *rest = rest
             address = f"{address}/{int(ipaddress.ip_address(mask)).bit_count()}"
-        return (ipaddress.ip_address(source) in ipaddress.ip_network(address, strict=False) if source else None), rest
+        if not source:
+            return None, rest
+        return ipaddress.ip_address(source) in ipaddress.ip_network(address, strict=False), rest
     except ValueError:  # a host name, or a word such as samenet
         return address == "all" or None, rest
 
@@ -96,6 +119,10 @@ def _can_succeed(users: str, method: list[str], settings: Mapping[str, str]) -> 
         except KeyError:
             return False
     return True
+
+
+def _has_socket(settings: Mapping[str, str]) -> bool:
+    return bool(settings.get("unix_socket_directories", "default"))
 
 
 def _has_tls(settings: Mapping[str, str]) -> bool:

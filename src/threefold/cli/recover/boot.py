@@ -71,8 +71,10 @@ class Boot:
 
         In each step, a command follows a colon and two spaces.
         """
-        own = [f"{self.text}:  {self.command}"] if self.command else []
-        return [escape(each) for each in (*map(_rival_step, self.rivals), *own)]
+        steps = [_rival_step(each) for each in self.rivals]
+        if self.command:
+            steps.append(f"{self.text}:  {self.command}")
+        return [escape(each) for each in steps]
 
 
 def check_place(given: RecoverOptions, folder: Path) -> None:
@@ -85,7 +87,9 @@ def check_place(given: RecoverOptions, folder: Path) -> None:
         given.output.warn(f"{folder} is in {parent}, which the system can empty: production needs a lasting folder")
     elif parent := own_parent(given.settings, folder):
         given.output.warn(f"{folder} is in Threefold's own folder {parent}: removing that would delete the database")
-    for each in rivals(find_starters(), folder, str(given.port)) if given.start else ():
+    if not given.start:
+        return
+    for each in rivals(find_starters(), folder, str(given.port)):
         if not (each.cluster and each.cluster.runs):  # the check of the port names a running one
             given.output.warn(_rival_step(each))
 
@@ -183,7 +187,9 @@ def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused:
         text = f"{_NOTHING}: {reason}. {when} at boot, as the owner of the folder"
         command = _start_command(given, folder, existing if reused else None)
         return Boot(None, text, reason=reason, command=command, rivals=others)
-    options = ["--config", str(given.config.absolute()), *["--keep-config"] * bool(reused and existing)]
+    options = ["--config", str(given.config.absolute())]
+    if reused and existing:
+        options.append("--keep-config")
     state = f"{existing.unit} has this folder, but does not run it now" if existing and existing.at_boot else _NOTHING
     effect = "restart it, and start it at each boot" if postmaster_of(folder) else "start it, now and at each boot"
     command = command_as_root(["service", "install-database", str(folder), *options])
@@ -192,7 +198,8 @@ def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused:
 
 def start_of_copy(given: RecoverOptions, done: RecoveryResult) -> list[str]:
     """Say how an isolated copy is started on this machine, unless the recovery has started it."""
-    if done.promoted or not done.connections.isolated or given.for_other_machine or why_no_primary_here():
+    is_unstarted_copy = done.connections.isolated and not done.promoted
+    if not is_unstarted_copy or given.for_other_machine or why_no_primary_here():
         return []
     return [escape(f"To start it:  {as_owner(done.into)}{_start_command(given, done.into, None)}")]
 
@@ -200,7 +207,8 @@ def start_of_copy(given: RecoverOptions, done: RecoveryResult) -> list[str]:
 def _start_command(given: RecoverOptions, folder: Path, existing: Starter | None) -> str:
     if existing and existing.cluster:
         return shlex.join(["pg_ctlcluster", existing.cluster.version, existing.cluster.config.name, "start"])
-    program, configured = "pg_ctl", given.settings.recovery.binaries
+    program = "pg_ctl"
+    configured = given.settings.recovery.binaries
     with suppress(ThreefoldError):  # without --start, the programs can be on another machine
         program = str(find_binaries(major_of(folder), configured and given.settings.path(configured)).program(program))
     return shlex.join([program, "start", "-D", str(folder), "-l", str(folder / "server.log")])

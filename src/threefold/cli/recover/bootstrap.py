@@ -25,7 +25,9 @@ _SOCKET_NUMBER: Final = 5432  # names the socket; no port is opened
 @contextmanager
 def private_server(find_binaries: Callable[[int], Binaries], settings: Mapping[str, str]) -> Iterator[ServerOptions]:
     """The server for the replay. SIGTERM, with which Patroni cancels a method, cancels the block."""
-    loop, task, terminated = asyncio.get_running_loop(), asyncio.current_task(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
+    terminated = asyncio.Event()
 
     def terminate() -> None:
         terminated.set()

@@ -46,7 +46,9 @@ class Continuation:
 
 async def check_continuation(given: RecoverOptions, parts: Components, folder: Path) -> Continuation:
     """Compare the folder's database with the log, and warn if it lacks commits."""
-    stores, moment, history = only_store(parts.stores, given.from_store), recovered_moment(folder), saved_choice(folder)
+    stores = only_store(parts.stores, given.from_store)
+    moment = recovered_moment(folder)
+    history = saved_choice(folder)
     is_latest = isinstance(parse_target(given.to), Latest) and not (history and history.ends_at_fork)
     try:
         log = await open_quorum_log(stores, parts.keyring, parts.clock, lambda _: None)
@@ -77,11 +79,13 @@ def reuse_hint(arguments: Sequence[str], folder: Path) -> str:
     --wal-dir is left out, because pg_wal stays where it is. So is --accept-loss, which was meant for another database.
     """
     names = [each.partition("=")[0] for each in arguments]
-    kept = [
-        each
-        for before, each in pairwise(["", *arguments])
-        if before != "--wal-dir" and each.partition("=")[0] not in {"--wal-dir", "--accept-loss", "--reuse"}
-    ]
-    into = [] if "--into" in names or "--datadir" in names else ["--into", str(folder)]
-    command = shlex.join(["threefold", *kept, *into, "--reuse"])
+    kept = []
+    for before, each in pairwise(["", *arguments]):
+        is_wal_dir = before == "--wal-dir"
+        is_dropped = each.partition("=")[0] in {"--wal-dir", "--accept-loss", "--reuse"}
+        if not (is_wal_dir or is_dropped):
+            kept.append(each)
+    if "--into" not in names and "--datadir" not in names:
+        kept += ["--into", str(folder)]
+    command = shlex.join(["threefold", *kept, "--reuse"])
     return f"recover into a new folder; or stop PostgreSQL in {folder} if it runs, and then: {command}"

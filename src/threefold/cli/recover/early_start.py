@@ -34,7 +34,9 @@ class EarlyStart:
     """
 
     def __init__(self, given: RecoverOptions, system: str, progress: Progress) -> None:
-        self._given, self._system, self._progress = given, system, progress
+        self._given = given
+        self._system = system
+        self._progress = progress
         self._mark = ExitStack()
         self._reported: set[str] | None = None  # the sets that were complete at the announcement
 
@@ -47,7 +49,8 @@ class EarlyStart:
 
     def announce(self, report: Callable[[FilesOutcome], Report], files: FilesOutcome) -> None:
         """Print the result so far with the next steps, or say why the application has to wait."""
-        output, (facts, lines) = self._given.output, report(files)
+        output = self._given.output
+        facts, lines = report(files)
         self._mark.close()
         if reason := _why_database_is_closed(facts) or _why_application_waits(files.sets):
             output.warn(f"the application cannot start yet: {reason}")

@@ -87,13 +87,15 @@ class FilesOutcome:
             if str(each.into) != each.original
         ]
         steps += [escape(f"{each.message}: {each.hint}") for each in self.held]
-        if unknown := [each.name for each in placed if each.name not in {known.name for known in settings.files}]:
+        configured = {each.name for each in settings.files}
+        if unknown := [each.name for each in placed if each.name not in configured]:
             steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
+        if not placed:
+            return steps
         if deployment_of(settings).up_protects_existing_database and not managed:
-            return [*steps, up_step(settings, "the database and its files", superuser)] if placed else steps
-        if placed:
-            steps.append("Start `threefold files run` on the host that has the files.")
-        if placed and settings.files_standbys and not managed:
+            return [*steps, up_step(settings, "the database and its files", superuser)]
+        steps.append("Start `threefold files run` on the host that has the files.")
+        if settings.files_standbys and not managed:
             names = wanted_standby_names(settings.files_standbys)
             steps.append(f"When both run, let commits wait: set synchronous_standby_names = '{names}'.")
         return steps
@@ -106,11 +108,13 @@ class FilesOutcome:
             raise ThreefoldError(message, hint="; ".join(filter(None, (self.error.hint, again))))
         if failed := [each for each in self.sets if not each.written]:
             hints = [each.error.hint for each in failed if each.error]
-            hint = (hints or [each.restored.hint for each in failed if each.restored])[0]
-            futile = all(isinstance(each.error, NotFound) for each in failed)
+            hints += [each.restored.hint for each in failed if each.restored]
+            hint = hints[0]
+            is_futile = all(isinstance(each.error, NotFound) for each in failed)
+            advice = "" if is_futile or "same command" in hint else again
             raise ThreefoldError(
                 f"the database is recovered, but not all files of {', '.join(each.name for each in failed)}",
-                hint="; ".join(filter(None, (hint, "" if futile or "same command" in hint else again))),
+                hint="; ".join(filter(None, (hint, advice))),
             )
         if reasons := [each.incomplete for each in self.sets if each.incomplete and not each.added_later]:
             raise ThreefoldError(
@@ -132,7 +136,8 @@ async def files_recovery(
     listing = asyncio.create_task(stored_sets(stores, parts.clock))
 
     async def run(progress: Progress, on_start: Callable[[FilesOutcome], None]) -> FilesOutcome:
-        clock, began = parts.clock, parts.clock.monotonic()
+        clock = parts.clock
+        began = parts.clock.monotonic()
 
         async def before_later(sets: list[RecoveredSet]) -> None:
             if later or any(each.follows for each in sets):
@@ -140,7 +145,10 @@ async def files_recovery(
                 on_start(FilesOutcome(sets, seconds=round(clock.monotonic() - began, 3), held=held))
 
         try:
-            names = await (stored_sets(stores, clock) if listing.done() and listing.exception() else listing)
+            if listing.done() and listing.exception():  # the stores may answer by now
+                names = await stored_sets(stores, clock)
+            else:
+                names = await listing
             wanted = _with_settings(request, parts.settings)
             sets = await recover_files(
                 wanted,
@@ -216,7 +224,8 @@ def _update_holds(settings: Settings, data_dir: Path, sets: Sequence[RecoveredSe
 
 def _with_settings(request: FilesRequest, settings: Settings) -> FilesRequest:
     """Add what the settings say about the sets. --reuse leaves Threefold's secrets, which the stores lack, in place."""
-    paths, reuse = _paths(settings), request.reuse
+    paths = _paths(settings)
+    reuse = request.reuse
     if reuse:
         folders = (each for each in settings.files if each.name in reuse.exclude and not each.is_bucket)
         exclude = {each.name: all_excluded(settings, each, Path(paths[each.name])) for each in folders}
@@ -250,7 +259,8 @@ def _set_lines(found: RecoveredSet) -> list[str]:
             f"[yellow]{found.incomplete}, so it has no files for this moment.[/]",
             f"  for its newest files:  threefold files restore {found.name} --into DIR",
         ]
-    done, where = found.restored, f"[bold]{escape(shown_path(str(found.into)))}[/]"
+    done = found.restored
+    where = f"[bold]{escape(shown_path(str(found.into)))}[/]"
     if found.follows:
         return [f"{where} is ready for the files of {found.name}."]
     doubts = [f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes]
@@ -258,9 +268,9 @@ def _set_lines(found: RecoveredSet) -> list[str]:
         notes = [f"  {escape(line)}" for line in found.notes]
         return [f"{where} contains the files of {found.name}, from the earlier run.", *doubts, *notes]
     missing = "" if found.written else f", [red]except {done.failed.count + done.conflicts.count:,}[/]"
-    return [
-        f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}.",
-        *([f"  the newest file is from {moment(time_of(done.newest_us))}"] if done.newest_us else []),
-        *doubts,
-        *(f"  {escape(line)}" for line in (*done.problems(), *unstored_lines(found.unstored), *found.notes)),
-    ]
+    lines = [f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}."]
+    if done.newest_us:
+        lines.append(f"  the newest file is from {moment(time_of(done.newest_us))}")
+    lines += doubts
+    lines += [f"  {escape(line)}" for line in (*done.problems(), *unstored_lines(found.unstored), *found.notes)]
+    return lines

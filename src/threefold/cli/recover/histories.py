@@ -70,7 +70,8 @@ async def _ask(question: UndecidedHistories) -> HistoryChoice:
 
 async def _read_line() -> str:
     """Read a line from the terminal. Unlike `input`, this lets Ctrl-C cancel the command."""
-    loop, typed = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    typed = asyncio.Event()
     loop.add_reader(0, typed.set)
     try:
         await typed.wait()

@@ -41,7 +41,8 @@ def continuing_command(given: RecoverOptions, folder: Path) -> str:
     chosen["--snapshot"] = given.snapshot  # it chooses the part of the log that the database is compared with
     chosen["--passphrase-file"] = str(given.passphrase_file.absolute()) if given.passphrase_file else ""
     for name, value in chosen.items():
-        options += [name, str(value)] if value else []
+        if value:
+            options += [name, str(value)]
     for file in given.share_file or ():
         options += ["--share-file", str(file.absolute())]
     return shlex.join(["threefold", "recover", *options])

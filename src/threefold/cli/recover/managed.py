@@ -39,8 +39,9 @@ def next_steps(done: RecoveryResult, settings: Settings, *, as_method: bool) -> 
         return [*replay, *_OPERATOR_STEPS]
     patroni = Manager(Tool.PATRONI)  # the new cluster can have another name
     names = {manager_advice.NAMES: manager_advice.standby_names(patroni, settings.files_standbys)}
+    steps = [] if as_method else [*replay, *_START]  # as a method, this command was started by Patroni itself
     return [
-        *([] if as_method else [*replay, *_START]),
+        *steps,
         _PROTECT,
         "Commits wait for the stores if Patroni's parameters say so:",
         f"  {escape(manager_advice.change(patroni, names))}",

@@ -21,14 +21,16 @@ def protection_steps(settings: Settings, config: Path, files: FilesOutcome, supe
 
     In each step, a command follows a colon and two spaces.
     """
-    home, option = Home(settings.folder, settings), shlex.join(["--config", str(config.absolute())])
-    steps = (
-        [f"Write the key file again, with the passphrase:  {escape(home.key_export)}"] if home.lacks_key_file else []
-    )
+    home = Home(settings.folder, settings)
+    option = shlex.join(["--config", str(config.absolute())])
+    steps = []
+    if home.lacks_key_file:
+        steps.append(f"Write the key file again, with the passphrase:  {escape(home.key_export)}")
     if home.owns_primary and not is_free(home.folder):
         return [*steps, *files.next_steps(settings, managed=True), "`threefold up` protects it again by itself."]
     if deployment_of(settings).up_protects_existing_database:
-        return [*steps, *(files.next_steps(settings, superuser) or [up_step(settings, "the database", superuser)])]
+        with_files = files.next_steps(settings, superuser)
+        return steps + (with_files or [up_step(settings, "the database", superuser)])
     steps += [f"Start the protection:  threefold protect {escape(option)}", *files.next_steps(settings)]
     if not settings.files_standbys and not has_source(settings, config):
         steps.append(f"Let commits wait: set synchronous_standby_names = '{wanted_standby_names()}'.")

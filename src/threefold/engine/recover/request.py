@@ -45,8 +45,9 @@ class ServerOptions:
     @property
     def chosen(self) -> Mapping[str, str]:
         """Return the settings that the caller has chosen explicitly, which take precedence over the old server's."""
-        sockets = {"unix_socket_directories": str(self.socket_dir)} if self.socket_dir and not self.for_patroni else {}
-        return {**sockets, **self.settings}
+        if self.socket_dir and not self.for_patroni:
+            return {"unix_socket_directories": str(self.socket_dir), **self.settings}
+        return dict(self.settings)
 
 
 @dataclass(frozen=True, slots=True)

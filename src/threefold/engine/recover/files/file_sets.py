@@ -76,8 +76,13 @@ class FilesRequest:
 
         For production, that is its original path, unless the user has named a folder or the set is retired.
         """
-        wanted = self.production and not self.into and not found.retired and found.original.startswith("/")
-        return [*([Path(found.original)] if wanted else []), self.folder / found.name]
+        paths = []
+        wants_originals = self.production and not self.into
+        is_local_path = found.original.startswith("/")  # and not the URL of a bucket
+        if wants_originals and is_local_path and not found.retired:
+            paths.append(Path(found.original))
+        paths.append(self.folder / found.name)
+        return paths
 
 
 @dataclass(slots=True)
@@ -122,9 +127,13 @@ class RecoveredSet:
         After an interruption, a conflict is a file that the application has written since, and does not count. That
         does not hold for a mounted file, which can have its earlier content, or a part of the stored one.
         """
-        if self.error or (done := self.restored) is None:
-            return self.error is None and not self.follows
-        return done.complete or (self.resumed and not done.failed.count and not done.kept_mounted)
+        if self.error:
+            return False
+        done = self.restored
+        if done is None:
+            return not self.follows
+        has_only_conflicts = not done.failed.count and not done.kept_mounted
+        return done.complete or (self.resumed and has_only_conflicts)
 
 
 def only_files_remain(data_dir: Path, target: Target, *, reuse: bool = False) -> bool:

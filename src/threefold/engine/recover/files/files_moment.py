@@ -30,13 +30,16 @@ def moment_of(plan: Plan, stop: StopPoint, extent: LogExtent, point_at: datetime
             at = point_at or committed_at
     history_file = extent.history_files.get(plan.timeline)
     newest = _end_of(plan.snapshot.part, plan.timeline, history_file)
-    timeline, end = stop.timeline, int(stop.end)
+    timeline = stop.timeline
+    end = int(stop.end)
     # The replay ends with the last commit. A server that was recovered between that and the target had other files.
     passed = {each.timeline for each in stop.passed(parse_history(plan.timeline, history_file))}
     for each in newest.recoveries:
         parent, fork = max(left for left in newest.forks if left[0] < each.timeline)
-        if at and parent in passed and each.timeline > timeline and each.made_at <= at:
-            timeline, end = each.timeline, max(end, fork)
+        precedes_target = at is not None and each.made_at <= at
+        if precedes_target and parent in passed and each.timeline > timeline:
+            timeline = each.timeline
+            end = max(end, fork)
     forks = tuple(each for each in newest.forks if each[0] < timeline)
     recoveries = tuple(each for each in newest.recoveries if each.timeline <= timeline)
     diverged = bool(diverged_parts(extent.earlier[-1:], timeline))

@@ -39,7 +39,9 @@ class LaterSets:
 
     def __init__(self, data_dir: Path, moment: Moment, command: str, recovery: str) -> None:
         """Prepare to restore sets as of ``moment`` for the recovery of ``data_dir``. No record is opened yet."""
-        self._data_dir, self._moment, self._command = data_dir, moment, command
+        self._data_dir = data_dir
+        self._moment = moment
+        self._command = command
         self._recovery = recovery
         self._records: dict[Path, RecordWriter] = {}
         self._stack = ExitStack()

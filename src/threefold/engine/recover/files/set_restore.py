@@ -123,7 +123,10 @@ class _FilesRecovery:
         self, request: FilesRequest, progress: Progress, now: datetime, read: Callable[[str], Awaitable[Catalogue]]
     ) -> None:
         """Load the state of the files' recovery from the data folder's marker. ``read`` loads a set's catalogue."""
-        self._request, self._progress, self._now, self._read_catalogue = request, progress, now, read
+        self._request = request
+        self._progress = progress
+        self._now = now
+        self._read_catalogue = read
         self._aside = aside_folder(request.data_dir, now) / "files"
         self._compared: set[str] = set()
         self._marker = read_marker(request.data_dir)
@@ -168,7 +171,8 @@ class _FilesRecovery:
                 with _keeping_error(each):
                     guessed = self._has_unknown_parent(each.into, ready[each.name])
                     await self.later.begin(each.into, ready[each.name], self._owners(each))
-                    each.notes += guessed_parent_notes(each.into) if guessed else ()
+                    if guessed:
+                        each.notes += guessed_parent_notes(each.into)
 
     async def _catalogue(self, found: RecoveredSet) -> Catalogue:
         """Return the set's whole list of files, which is read from the stores at the first call."""
@@ -205,7 +209,8 @@ class _FilesRecovery:
         catalogue = await self._catalogue(found)
         await self._check_selection(found, catalogue)
         found.restored, notes = await self.later.fill(found.into, catalogue, self._progress, self._owners(found))
-        found.follows, found.resumed = False, True
+        found.follows = False
+        found.resumed = True
         found.notes += notes
         await self._conclude(found, found.restored, catalogue)
 
@@ -219,12 +224,15 @@ class _FilesRecovery:
         Returns False for a set whose protection began later. Raises NotFound for any other set without files.
         """
         found.original = self._request.configured.get(found.name, catalogue.source)
-        found.incomplete, found.unstored = catalogue.incomplete(self._moment), catalogue.unstored(self._moment)
+        found.incomplete = catalogue.incomplete(self._moment)
+        found.unstored = catalogue.unstored(self._moment)
         if next(catalogue.select(self._moment), None):
             return True
-        began, at = time_of(began_us(catalogue)), self._moment.at
+        began = time_of(began_us(catalogue))
+        at = self._moment.at
         if at and at < began and not catalogue.lost:
-            found.added_later, found.incomplete = True, f"{found.name} is protected only since {iso(began)}"
+            found.added_later = True
+            found.incomplete = f"{found.name} is protected only since {iso(began)}"
             return False
         raise NotFound(
             found.incomplete or "the stores have none of its files for this moment",
@@ -245,22 +253,31 @@ class _FilesRecovery:
         for path in begun or self._request.candidates(found):
             found.resumed = taken.get(str(path)) == found.name
             why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
-            if why in {_EXISTS, _NOT_EMPTY} and (reuse := self._request.reuse):
-                why = self._why_not_reused(found, path, reuse) if path.is_dir() == (kind is Kind.FOLDER) else why
-                self._record.occupied += [] if why else [str(path)]
-            elif why in {_EXISTS, _NOT_EMPTY} and path.is_dir() == (kind is Kind.FOLDER) and self._must_stay(path):
-                why = ""
-                self._record.merged.append(str(path))
-                # Otherwise the different files stay and are named: they may be newer than those of the stores.
-                if not found.incomplete and (kind is Kind.FOLDER or self._can_keep_aside()):
-                    self._record.occupied.append(str(path))
+            if why in {_EXISTS, _NOT_EMPTY} and path.is_dir() == (kind is Kind.FOLDER):
+                why = self._take_with_content(found, path, kind, why)
             if found.resumed or not why:
-                found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
+                found.into = path
+                found.notes = [f"{each}, so the files are in {path}" for each in obstacles]
                 taken[str(path)] = found.name
                 self._save(self._record)
                 return
             obstacles.append(f"{shown_path(str(path))} {why}")
         raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
+
+    def _take_with_content(self, found: RecoveredSet, path: Path, kind: Kind, why: str) -> str:
+        """Record that a path with content is reused or merged, and return ""; or return the reason against that."""
+        if reuse := self._request.reuse:
+            why = self._why_not_reused(found, path, reuse)
+            if not why:
+                self._record.occupied.append(str(path))
+            return why
+        if not self._must_stay(path):
+            return why
+        self._record.merged.append(str(path))
+        # Otherwise the different files stay and are named: they may be newer than those of the stores.
+        if not found.incomplete and (kind is Kind.FOLDER or self._can_keep_aside()):
+            self._record.occupied.append(str(path))
+        return ""
 
     def _must_stay(self, path: Path) -> bool:
         """Decide whether a set is merged into its original path, whose content cannot be moved away.
@@ -282,7 +299,8 @@ class _FilesRecovery:
 
     def _own_folders(self) -> list[Path]:
         """List the folders that no set may touch: those of the database, the settings, and the files set aside."""
-        data_dir, settings = self._request.data_dir, self._request.settings
+        data_dir = self._request.data_dir
+        settings = self._request.settings
         return [data_dir, data_dir / "pg_wal", *links(data_dir).values(), self._aside, *filter(None, [settings])]
 
     def _why_not_reused(self, found: RecoveredSet, path: Path, reuse: Reuse) -> str:
@@ -291,7 +309,8 @@ class _FilesRecovery:
             return "may have files of this moment that the stores lack"
         if found.name not in reuse.exclude and path.parent != self._request.folder:
             return "has files, and the settings have no [[files]] table for it"
-        excluded, own = excluding(reuse.exclude.get(found.name, ())), (*self._own_folders(), reuse.settings)
+        excluded = excluding(reuse.exclude.get(found.name, ()))
+        own = (*self._own_folders(), reuse.settings)
         if any(name == b"." or not excluded(name) for name in inside(path, own)):
             return "contains the database or the settings"
         return ""
@@ -303,10 +322,12 @@ class _FilesRecovery:
         """
         if found.into is None or str(found.into) not in self._record.occupied:
             return
-        reuse, merged = self._request.reuse, str(found.into) in self._record.merged
+        reuse = self._request.reuse
+        merged = str(found.into) in self._record.merged
         if reuse is None and not merged:
             raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
-        root, aside = found.into.resolve(), self._aside / found.name
+        root = found.into.resolve()
+        aside = self._aside / found.name
         if root.is_dir() and not self._can_keep_aside():
             aside = root / _ASIDE_IN_SET / self._aside.parent.name
         patterns = excluding(reuse.exclude.get(found.name, ()) if reuse else ())
@@ -360,7 +381,8 @@ class _FilesRecovery:
             links=self._links(found, found.into, catalogue),
         )
         await self._conclude(found, found.restored, catalogue)
-        found.notes += guessed_parent_notes(found.into) if guessed else ()
+        if guessed:
+            found.notes += guessed_parent_notes(found.into)
 
     async def _check_selection(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         """Report if an earlier run chose other files for the set. They stay, because the user may have changed them."""
@@ -395,8 +417,10 @@ class _FilesRecovery:
         These are the links that the settings follow, and that the application's own folder still has. A restored link
         is not among them.
         """
-        is_own = str(found.into) == found.original and (self._request.reuse or str(found.into) in self._record.merged)
-        links = followed_folders(root, self._request.follow.get(found.name, ()) if is_own else ())
+        keeps_content = self._request.reuse or str(found.into) in self._record.merged
+        is_own = str(found.into) == found.original and keeps_content
+        followed = self._request.follow.get(found.name, ()) if is_own else ()
+        links = followed_folders(root, followed)
         return stored_as_folders(catalogue, self._moment, links)
 
     def finish(self, sets: Sequence[RecoveredSet]) -> None:

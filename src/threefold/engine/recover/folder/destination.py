@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from threefold.engine.files.sources.volumes import ends_with_container
 from threefold.engine.recover.conf_files.overrides import HISTORY_MARKS, PROMOTED, REPLAYING
@@ -126,8 +126,10 @@ class Destination:
 
     def links(self) -> dict[Path, Path]:
         """Return the symbolic links that the data folder needs for its tablespaces and WAL, each with its target."""
-        spaces = {self.into / "pg_tblspc" / str(oid): folder for oid, folder in self.tablespaces.items()}
-        return spaces | ({self.into / "pg_wal": self.wal} if self.wal else {})
+        links = {self.into / "pg_tblspc" / str(oid): folder for oid, folder in self.tablespaces.items()}
+        if self.wal:
+            links[self.into / "pg_wal"] = self.wal
+        return links
 
     def link(self) -> None:
         """Create the symbolic links to the folders of the tablespaces and the WAL, durably.
@@ -173,9 +175,15 @@ class Destination:
 
         ``done`` has the roots that this user owns already.
         """
-        for root in [each for each in self.roots() if each not in done] if os.geteuid() == 0 else ():
+        if os.geteuid() != 0:
+            return
+        for root in self.roots():
+            if root in done:
+                continue
             os.chown(root, owner.uid, owner.gid)
-            for tree in root.glob("PG_*") if root in self.tablespaces.values() else [root]:
+            # In the folder of a tablespace, only the PG_* folders belong to PostgreSQL.
+            trees = root.glob("PG_*") if root in self.tablespaces.values() else [root]
+            for tree in trees:
                 chown_tree(tree, owner)
 
     def claim(self, marker: Marker, *, rebuild: bool = False) -> bool:
@@ -227,10 +235,13 @@ class Destination:
         Returns True if they have files to continue from, as `claim` does. Raises BadInput or Refused for folders that
         are not usable.
         """
-        ours = rebuild or self._unfinished()
-        claimed = self.roots() if rebuild else [self.into, *read_marker(self.into).claimed_folders()]
-        self.check_roots(claimed=set(claimed) if ours else set())
-        return ours
+        claimed: set[Path] = set()
+        if rebuild:
+            claimed = set(self.roots())
+        elif self._unfinished():
+            claimed = {self.into, *read_marker(self.into).claimed_folders()}
+        self.check_roots(claimed=claimed)
+        return bool(claimed)
 
     def check_roots(self, *, claimed: set[Path]) -> None:
         """Check that the folders for the data, the tablespaces and the WAL are empty, separate and writable.
@@ -242,30 +253,41 @@ class Destination:
             if root.exists() and not root.is_dir():
                 raise Refused(f"{root} is not a folder", hint="name a new or an empty folder")
             found = next((each.name for each in _listed(root) if each.name != MARKER_DRAFT), None)
-            if root not in claimed and found is not None:
-                if root == self.into and self.reusable:
-                    self._refuse_running_result()
-                hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
-                if root == self.into and read_marker(self.into).finished and (root / "backup_label").exists():
-                    hint = f"start this finished recovery with `{_start_command(root)}`, or {hint}"
-                elif root == self.into and self.reusable and (root / "PG_VERSION").exists():
-                    hint += ", or replace this database with recover --reuse"
-                oid = next((oid for oid, folder in self.tablespaces.items() if folder == root), None)
-                hint += f" (recover --tablespace {oid}=DIR)" if oid else ""
-                raise Refused(
-                    f"{root} is not empty, it contains {shown_path(found)}", hint=f"{hint}; it was not changed"
-                )
-            inside = next((other for other in self.roots() if other != root and root.is_relative_to(other)), None)
-            if root not in claimed and (inside or self.roots().count(root) > 1):
-                raise BadInput(
-                    f"{root} is named for two parts of the database",
-                    hint="give each tablespace and the WAL a folder of its own, outside the data folder",
-                )
+            if root not in claimed:
+                if found is not None:
+                    self._refuse_content(root, found)
+                self._refuse_overlap(root)
             if root != self.into:
                 self.require_lasting(root, "mount a volume there, or name one with --tablespace OID=DIR or --wal-dir")
             existing = existing_parent(root)
             if not os.access(existing, os.W_OK | os.X_OK):
                 raise BadInput(f"{existing} cannot be written", hint="check its permissions, or name another folder")
+
+    def _refuse_content(self, root: Path, found: str) -> NoReturn:
+        """Raise Refused for a folder that has the file ``found``, with the hint that suits its content."""
+        hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
+        if root == self.into:
+            if self.reusable:
+                self._refuse_running_result()
+            is_unstarted_recovery = read_marker(root).finished and (root / "backup_label").exists()
+            if is_unstarted_recovery:
+                hint = f"start this finished recovery with `{_start_command(root)}`, or {hint}"
+            elif self.reusable and (root / "PG_VERSION").exists():
+                hint += ", or replace this database with recover --reuse"
+        oid = next((oid for oid, folder in self.tablespaces.items() if folder == root), None)
+        if oid:
+            hint += f" (recover --tablespace {oid}=DIR)"
+        raise Refused(f"{root} is not empty, it contains {shown_path(found)}", hint=f"{hint}; it was not changed")
+
+    def _refuse_overlap(self, root: Path) -> None:
+        """Raise BadInput if ``root`` is named twice, or is inside another folder of the database."""
+        roots = self.roots()
+        is_inside_another = any(other != root and root.is_relative_to(other) for other in roots)
+        if is_inside_another or roots.count(root) > 1:
+            raise BadInput(
+                f"{root} is named for two parts of the database",
+                hint="give each tablespace and the WAL a folder of its own, outside the data folder",
+            )
 
     def _refuse_running_result(self) -> None:
         """Raise Refused with a helpful message if the folder's recovery has finished, and its database is running.
@@ -361,7 +383,8 @@ def existing_parent(path: Path) -> Path:
 def _listed(folder: Path) -> Iterator[Path]:
     """Yield the entries of a folder, and none if it is absent. Raises BadInput if it is not readable."""
     try:
-        yield from folder.iterdir() if folder.exists() else ()
+        if folder.exists():
+            yield from folder.iterdir()
     except OSError as error:
         raise BadInput(f"cannot read {folder}: {error.strerror}", hint="check its permissions") from None
 

@@ -60,7 +60,8 @@ class TemporaryCopy:
             if not os.path.samestat(os.fstat(lock), self.path.lstat()):  # it was removed and created again
                 return False
             os.fchmod(lock, 0o711)  # PostgreSQL may run as another user; everything inside is private
-            self._lock, lock = lock, None
+            self._lock = lock
+            lock = None
             return True
         except FileNotFoundError:
             return False
@@ -102,7 +103,8 @@ class TemporaryCopy:
         ``shutdown_s``.
         """
         for number, limit_s in ((signal.SIGQUIT, self._shutdown_s), (signal.SIGKILL, _KILL_S)):
-            found, polls = self.processes(), round(limit_s / _POLL_S)
+            found = self.processes()
+            polls = round(limit_s / _POLL_S)
             if not found:
                 return
             for process, is_command in found.items():

@@ -136,9 +136,19 @@ class _ShortExtent:
 def ended_at(log: OpenLog, timeline: int, end: Lsn) -> OpenLog:
     """Return the log as it was when it ended at this position."""
     whole = log.extent
-    same = whole.system_identifier, whole.systems, whole.segment_size, whole.part, whole.earlier, whole.start
     histories = {number: content for number, content in whole.history_files.items() if number <= timeline}
-    return _QuorumLog(_ShortExtent(*same, timeline, end, histories), log.read)
+    extent = _ShortExtent(
+        system_identifier=whole.system_identifier,
+        systems=whole.systems,
+        segment_size=whole.segment_size,
+        part=whole.part,
+        earlier=whole.earlier,
+        start=whole.start,
+        timeline=timeline,
+        end=end,
+        history_files=histories,
+    )
+    return _QuorumLog(extent, log.read)
 
 
 async def has_record_after(log: OpenLog, position: Lsn) -> bool:
@@ -147,7 +157,8 @@ async def has_record_after(log: OpenLog, position: Lsn) -> bool:
     Bytes after ``position`` do not prove that, because the log can end within a record. The result is also False if the
     log is damaged there, or if that record ends far away. Raises Unavailable.
     """
-    end, size = log.extent.end, log.extent.segment_size
+    end = log.extent.end
+    size = log.extent.segment_size
     start = Lsn(position - position % PAGE_BYTES)
     with suppress(Damaged, NotFound):
         if not any(await _read(log, start, min(end, start + PAGE_BYTES))):  # zeros fill a segment after a switch record

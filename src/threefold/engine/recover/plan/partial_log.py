@@ -139,7 +139,8 @@ class _PartialLogReader:
     async def up_to_damage(self, form: Format) -> Extent | None:
         """Read the log in the regular way, but end it at its first damage; return None if that fails."""
         codec = Codec(self._keyring, form.log)
-        names, decisive = tuple(self._stores), min(QUORUM, len(self._stores))
+        names = tuple(self._stores)
+        decisive = min(QUORUM, len(self._stores))
         scope = Scope(names, codec, self._clock.new_id(), decisive, form.segment_bytes, thorough=True)
         for _ in range(_MAX_MEMBERSHIP_CHANGES):
             try:
@@ -191,7 +192,8 @@ class _PartialLogReader:
         spans: list[Span] = []
         last: SegmentAt | None = None
         # `stop` is where the next newer timeline forked off, and `held_from` where that timeline's segments begin.
-        stop, held_from = None, None
+        stop = None
+        held_from = None
         for timeline, begin in _lineage(history, part_of(newest)):
             run = await self._last_run(codec, timeline, listed.get(timeline, []), stop, size)
             if run is None:
@@ -209,7 +211,8 @@ class _PartialLogReader:
             last = last or SegmentAt(timeline, final.start // size, final.start, final.end, final.epoch, final.slot)
             if first.start > begin:
                 break
-            stop, held_from = begin, first.start
+            stop = begin
+            held_from = first.start
         if not spans or last is None:
             return None
         numbered = tuple(replace(span, epoch=number) for number, span in enumerate(spans, 1))
@@ -230,7 +233,8 @@ class _PartialLogReader:
             wanted.pop()
         if final is None:
             return None
-        first, at = final, len(wanted) - 1
+        first = final
+        at = len(wanted) - 1
         while at > 0 and wanted[at - 1] == wanted[at] - 1:
             at -= 1
         while wanted[at] < wanted[-1]:

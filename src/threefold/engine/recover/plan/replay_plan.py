@@ -170,7 +170,8 @@ def _newest_before(usable: Sequence[Summary], extent: LogExtent, target: Target)
     ``usable`` is sorted, oldest first. ``immediate`` always gets the newest snapshot, and a restore point the oldest.
     Raises BadInput for a target before the first snapshot, and for a position after the log's end.
     """
-    oldest, newest = usable[0], usable[-1]
+    oldest = usable[0]
+    newest = usable[-1]
     match target:
         case Immediate():
             return newest

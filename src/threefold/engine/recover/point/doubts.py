@@ -70,13 +70,10 @@ async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderRepor
             f"commits after {after} may be missing: [system] max_wait lets work go on without the stores, and they "
             "cannot show whether it did"
         )
-    return (
-        ""
-        if declared.complete
-        else Doubt(f"unknown whether a guard confirmed commits after {after}: too few stores answer").because(
-            "too few stores answer to show whether work went on without them"
-        )
-    )
+    if declared.complete:
+        return ""
+    doubt = Doubt(f"unknown whether a guard confirmed commits after {after}: too few stores answer")
+    return doubt.because("too few stores answer to show whether work went on without them")
 
 
 def lost_period(extent: LogExtent, declared: Declared, stop: StopPoint, at: datetime) -> str:

@@ -60,7 +60,8 @@ class HistoryFacts:
 
     def __str__(self) -> str:
         """Return the history's entry in a list: its period, and below it its contents."""
-        first, last = _second(self.first), _second(self.last)
+        first = _second(self.first)
+        last = _second(self.last)
         contents = fill(self.contents, _WIDTH, initial_indent=_INDENT, subsequent_indent=_INDENT)
         return f"  {self.number}: on {self.place}, from {first} to {last} UTC\n{contents}"
 

@@ -82,7 +82,8 @@ def complete_until(
     if report is not None and report.wal_end is not None and report.wal_end[1] <= end:
         known.append(report.wal_end[0])
     if report is not None and report.streaming and (report.confirmed or end) <= end:
-        known.append(now if abs(now - report.at) <= FRESH and not report.confirms_early else report.at)
+        holds_until_now = abs(now - report.at) <= FRESH and not report.confirms_early
+        known.append(now if holds_until_now else report.at)
     return max(known).replace(microsecond=0) + timedelta(seconds=1)
 
 
@@ -104,7 +105,8 @@ async def newest_commit_in(log: OpenLog, first: Lsn, last: Lsn, segment_size: in
     No window spans two WAL segments: after a switch record, the rest of a segment is zeros, and the search for records
     cannot continue there.
     """
-    end, size = last, _FIRST_READ_BYTES
+    end = last
+    size = _FIRST_READ_BYTES
     while end > first:
         if last - end > _MAX_READ_BYTES:
             raise Unavailable("the last commit is too far from the log's end")
@@ -114,5 +116,6 @@ async def newest_commit_in(log: OpenLog, first: Lsn, last: Lsn, segment_size: in
         times = commit_times(data, start=start, segment_size=segment_size)
         if times:
             return max(times)
-        end, size = start, min(size * _GROWTH, _MAX_WINDOW_BYTES, segment_size)
+        end = start
+        size = min(size * _GROWTH, _MAX_WINDOW_BYTES, segment_size)
     return None

@@ -89,7 +89,8 @@ async def _check_chunks(vault: Vault, summary: Summary) -> None:
 
 async def _readable_log(log: OpenLog, start: Lsn, end: Lsn, summary: Summary) -> tuple[Lsn, datetime | None]:
     """Read the log up to ``end`` or its first damage; return that position and the last commit time seen."""
-    readable_end, commit = start, None
+    readable_end = start
+    commit = None
     try:
         async for _, at, data in log.read(start, end):
             readable_end = Lsn(at + len(data))

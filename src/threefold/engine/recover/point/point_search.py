@@ -67,18 +67,24 @@ class PointSearch:
         Unavailable.
         """
         self.progress.step("plan", "finding the recovery points", unit="objects")
+
+        # Read what the stores have.
         now = self.vault.clock.now()
         report = await self._report_for(self.target.at) if isinstance(self.target, Time) else None
         catalogue, opened, fork = await asyncio.gather(self.vault.catalogue(), self._open(), self._open_fork())
         self.snapshots = catalogue.summaries
         for note in catalogue.notes:
             self.progress.note(note)
+
+        # Choose the snapshot and the part of the log.
         snapshot = self._resolve_pin(catalogue, snapshot)
         self.target = with_exact_time(self.snapshots, self.target)
         log = await self._open_damaged(opened, snapshot) if isinstance(opened, ThreefoldError) else opened
         self.newest = log
         plan, log = await self._choose(log, snapshot, fork)
         self.chosen = plan
+
+        # Check that this gives what the user has asked for.
         plan = await self._check_end(plan, log, report, now, newest=log is opened)
         if snapshot is None and isinstance(self.target, Latest | Immediate):
             await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress.note)
@@ -100,7 +106,9 @@ class PointSearch:
 
         Raises UndecidedHistories if a person has to choose the history.
         """
-        stored, history, snapshots = StoredHistories(self.vault, log.extent), None, self.snapshots
+        stored = StoredHistories(self.vault, log.extent)
+        history = None
+        snapshots = self.snapshots
         if self.wanted and snapshot is None:
             stored = await StoredHistories.read(self.vault, log.extent, fork)
             history = self.wanted.among(stored.boundaries, stored.fork_lsn)
@@ -109,7 +117,8 @@ class PointSearch:
         if isinstance(self.target, RestorePoint):
             await self._find_restore_point(self.target, log, snapshots, snapshot)
         if self.point_snapshot:
-            snapshots, snapshot = [self.point_snapshot], self.point_snapshot.id
+            snapshots = [self.point_snapshot]
+            snapshot = self.point_snapshot.id
         if not history and stored.needs_choice(self.target, snapshots):
             if fork and not stored.fork:
                 self.progress.note(
@@ -120,7 +129,8 @@ class PointSearch:
         if history and history.ends_at_fork and stored.fork:
             self._end_at(stored.fork)
         self.log = log = await self._part(log, snapshots, snapshot)
-        return replace(choose(snapshots, log.extent, self.target, snapshot=snapshot), history=history), log
+        plan = choose(snapshots, log.extent, self.target, snapshot=snapshot)
+        return replace(plan, history=history), log
 
     async def _open_fork(self) -> OpenFork | None:
         """Read the open fork, if this search asks between histories."""
@@ -154,7 +164,8 @@ class PointSearch:
         if not named:
             choose(named, newest.extent, target, snapshot=snapshot)  # raises the error for a missing snapshot
         point = await find_restore_point(target, named, open_part, self.progress, first=snapshot is not None)
-        self.target, self.point_at = Position(point.end), point.at
+        self.target = Position(point.end)
+        self.point_at = point.at
         self.point_snapshot = point.snapshot
 
     async def open_part(self, opened: OpenLog, part: int) -> OpenLog:
@@ -172,7 +183,8 @@ class PointSearch:
 
     async def _report_for(self, target: datetime) -> LeaderReport | None:
         """Read the leader's newest beacon, and wait briefly for a later one if only that can cover ``target``."""
-        clock, report = self.vault.clock, await self._report()
+        clock = self.vault.clock
+        report = await self._report()
         until = clock.monotonic() + _NEXT_REPORT_S
         while report is not None and needs_later_report(report, target) and clock.monotonic() < until:
             await clock.sleep(_POLL_S)
@@ -187,8 +199,10 @@ class PointSearch:
         For the latest state, a note says if the DRaaS server had stopped. ``newest`` is true if ``log`` is the part
         that the leader writes, and is undamaged; only then does the leader's ``report`` count.
         """
-        if newest and isinstance(self.target, Latest) and (last := await self._report()) and last.stopped:
-            self.progress.note(stopped_note(last))
+        if newest and isinstance(self.target, Latest):
+            last = await self._report()
+            if last and last.stopped:
+                self.progress.note(stopped_note(last))
         try:
             return await check_end(plan, log, self.snapshots, report if newest else None, now)
         except BadInput as error:
@@ -207,7 +221,8 @@ class PointSearch:
 
     async def _part(self, newest: OpenLog, snapshots: Sequence[Summary], snapshot: str | None) -> OpenLog:
         """Open the part of the log that contains the target, which may be an earlier one than ``newest``."""
-        part, vault = part_for(snapshots, newest.extent, self.target, snapshot=snapshot), self.vault
+        part = part_for(snapshots, newest.extent, self.target, snapshot=snapshot)
+        vault = self.vault
         if part == newest.extent.part:
             return newest
         self.progress.note(f"the recovery point is in an earlier part of the log: part {part}")
@@ -219,7 +234,8 @@ class PointSearch:
         That part ends early, so it serves only a time, a position within it, or ``immediate``. For any other target,
         and if nothing is readable, the error is raised.
         """
-        vault, target = self.vault, self.target
+        vault = self.vault
+        target = self.target
         wanted = (each for each in self.snapshots if original(each.id) == original(snapshot or ""))
         single = next((each for each in wanted if each.is_single), single_at(self.snapshots, target))
         log = self.log = await open_partial_log(
@@ -227,8 +243,8 @@ class PointSearch:
         )
         if log is None:
             raise why
-        named = isinstance(target, Time | Immediate) or (isinstance(target, Position) and target.lsn <= log.extent.end)
-        if not named:
+        is_readable_position = isinstance(target, Position) and target.lsn <= log.extent.end
+        if not (is_readable_position or isinstance(target, Time | Immediate)):
             raise why if isinstance(why, Damaged) else Damaged(why.message, hint=why.hint)
         self.progress.note(f"{why.message}: the readable part of the log ends at {log.extent.end}")
         return log
@@ -245,10 +261,8 @@ class PointSearch:
             point = await find_newest_point(self.vault, self.log, self.snapshots, self.progress)
         except ThreefoldError:
             return error
-        same = (
-            point is not None
-            and self.chosen is not None
-            and (point.snapshot, point.lsn) == (self.chosen.snapshot.id, self.chosen.end)
-        )
+        tried = self.chosen
+        if point and tried and (point.snapshot, point.lsn) == (tried.snapshot.id, tried.end):
+            return error
         only = next(iter(self.vault.stores)) if len(self.vault.stores) == 1 else ""
-        return error if same else with_newest_point(error, point, str(into), only=only)
+        return with_newest_point(error, point, str(into), only=only)

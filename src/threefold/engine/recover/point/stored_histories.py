@@ -92,7 +92,8 @@ class StoredHistories:
         self, history: HistoryChoice, snapshots: Sequence[Summary], leader: LeaderStatus | None
     ) -> HistoryFacts:
         """Describe one history. Damage in it leaves facts unknown, so that another one can still be chosen."""
-        facts, vault = self._recorded(history, snapshots, leader), self.vault
+        facts = self._recorded(history, snapshots, leader)
+        vault = self.vault
         with suppress(Damaged, NotFound):
             part = history.last_part(self.newest)
             log = await open_log_quickly(vault.stores, vault.keyring, vault.clock, lambda _: None, part=part)
@@ -107,7 +108,8 @@ class StoredHistories:
         self, history: HistoryChoice, snapshots: Sequence[Summary], leader: LeaderStatus | None
     ) -> HistoryFacts:
         """Describe a history as far as that needs no WAL."""
-        number, newest = history.number, self.newest
+        number = history.number
+        newest = self.newest
         times = [each.stopped for each in snapshots]
         adjacent = self.losses[max(number - 2, 0) : number]
         times += [datetime.fromisoformat(each.part.ended) for each in adjacent]
@@ -154,9 +156,11 @@ class StoredHistories:
             return facts
         if self.fork is not None:
             is_same_part = self.fork.part == log.extent.part
-            fork, is_exact = (self.fork.lsn if is_same_part else 0), is_same_part
+            fork = self.fork.lsn if is_same_part else 0
+            is_exact = is_same_part
         elif count := self.losses[-1].count:
-            fork, is_exact = Lsn.parse(count.fork), count.exact
+            fork = Lsn.parse(count.fork)
+            is_exact = count.exact
         else:
             return facts
         own = sum(each.start >= fork for each in commits)
@@ -171,7 +175,8 @@ async def read_open_fork(vault: Vault) -> OpenFork | None:
 async def _commits_from(log: OpenLog, start: int) -> list[TimedRecord]:
     """Read the commit records from the page at ``start`` to the end of the log."""
     wal = b"".join([data async for _, _, data in log.read(Lsn(start), log.extent.end)])
-    size, commits = log.extent.segment_size, []
+    size = log.extent.segment_size
+    commits = []
     for offset in range(0, len(wal), _WINDOW_BYTES):
         window = wal[offset : offset + 2 * _WINDOW_BYTES]  # a record may end in the next one
         at = Lsn(start + offset)

@@ -38,16 +38,22 @@ def verdict_of(
     """
     wants_newest = isinstance(plan.target, Latest) and not plan.is_earlier_history
     last = stop.last_commit or plan.snapshot.stopped
+
+    # Collect the signs of a loss.
     doubts = (each for each in notes if isinstance(each, Doubt) and not _begins_after_target(each, plan, stop))
     reasons = list(dict.fromkeys(each.reason for each in doubts))
     if wants_newest and report and not is_copy:
         reasons += _reported_reasons(report, plan)
     if isinstance(plan.target, Time) and not (reasons or stop.notes):  # a note can say that the replay ends earlier
         last = plan.target.at
-    warnings = [f"commits after {_shown(last)} may be missing: {'; '.join(reasons)}"] if reasons else []
+    warnings = []
+    if reasons:
+        warnings.append(f"commits after {_shown(last)} may be missing: {'; '.join(reasons)}")
     warnings += dict.fromkeys(each for each in notes if isinstance(each, FilesDoubt))
     if warnings:
         return Verdict(_shown(last), f"{'. Also, '.join(warnings)}.", is_warning=True)
+
+    # Without such a sign, say under which condition commits are lost all the same.
     if not isinstance(plan.target, Latest):
         return Verdict(_shown(last))
     if report is None or not wants_newest:
@@ -86,7 +92,8 @@ def _reported_reasons(report: LeaderReport, plan: Plan) -> list[str]:
 
 def _without_known_loss(report: LeaderReport, moment: str, *, has_limit: bool, is_copy: bool) -> str:
     """Say under which condition commits after ``moment`` are lost, although the stores show no sign of it."""
-    always_waited = report.commits_wait and not (has_limit or report.may_spool or report.follows_source)
+    has_exception = has_limit or report.may_spool or report.follows_source
+    always_waited = report.commits_wait and not has_exception
     if is_copy:  # its original may work, or be lost
         return "" if always_waited and not report.stopped else _if_worked_on(moment)
     if report.stopped:

@@ -80,7 +80,8 @@ def _last_mark(pg_wal: Path, size: int) -> _Mark | None:
     This is its last commit or PREPARE. If the segment with that record was recycled, it is the oldest record that is
     left. Returns None if there is no record.
     """
-    oldest, following = None, b""
+    oldest = None
+    following = b""
     for start, data in _segments_backwards(pg_wal, size):
         wal = data + following if len(data) == size else data
         for each in timed_backwards(wal, start=start, segment_size=size):

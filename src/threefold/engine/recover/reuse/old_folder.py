@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover.folder.destination import Destination, refuse_running
-from threefold.engine.recover.folder.marker import ReusedFolders, read_marker
+from threefold.engine.recover.folder.marker import Marker, ReusedFolders, read_marker
 from threefold.engine.recover.machine.first_checks import was_used
 from threefold.kernel.errors import BadInput, Refused
 from threefold.postgres.binaries import major_of
@@ -94,16 +94,24 @@ def find_old_folder(into: Path, moved: Mapping[int, Path], *, reuse: bool) -> Ol
     try:
         marker = read_marker(into)
         if marker.is_unfinished and not was_used(into):
-            if not (reused := marker.reused):
-                return None
-            spaces = {int(oid): Path(folder) for oid, folder in reused.tablespaces.items()}
-            wal = Path(reused.wal) if reused.wal else None
-            folders = Destination(into, _staying(spaces, moved), wal)
-            _refuse_running_servers(folders)  # another server may use one of these folders since the last attempt
-            return OldFolder(folders, marker.system_identifier)
-        return _inspect(into, moved) if reuse and into.is_dir() and any(into.iterdir()) else None
+            return _half_replaced(into, marker, moved)
+        if reuse and into.is_dir() and any(into.iterdir()):
+            return _inspect(into, moved)
     except OSError as error:
         raise BadInput(f"cannot read {error.filename}: {error.strerror}", hint="check its permissions") from None
+    return None
+
+
+def _half_replaced(into: Path, marker: Marker, moved: Mapping[int, Path]) -> OldFolder | None:
+    """Return the database that the unfinished recovery of this ``marker`` has begun to replace, if there is one."""
+    reused = marker.reused
+    if reused is None:
+        return None
+    spaces = {int(oid): Path(folder) for oid, folder in reused.tablespaces.items()}
+    wal = Path(reused.wal) if reused.wal else None
+    folders = Destination(into, _staying(spaces, moved), wal)
+    _refuse_running_servers(folders)  # another server may use one of these folders since the last attempt
+    return OldFolder(folders, marker.system_identifier)
 
 
 def _staying(spaces: Mapping[int, Path], moved: Mapping[int, Path]) -> dict[int, Path]:
@@ -120,7 +128,8 @@ def _inspect(into: Path, moved: Mapping[int, Path]) -> OldFolder:
     pg_wal = into / "pg_wal"
     wal = into / pg_wal.readlink() if pg_wal.is_symlink() else None
     folders = Destination(into, _staying(links(into), moved), wal)
-    major, control = major_of(into), _control(folders)
+    major = major_of(into)
+    control = _control(folders)
     if major is None or len(control) < _CONTROL.size:
         raise _refused(
             f"{into} is not a PostgreSQL data folder: its PG_VERSION or global/pg_control is missing or damaged",

@@ -22,7 +22,8 @@ from threefold.storage.files.version import Kind, Version
 
 def inside(root: Path, paths: Iterable[Path]) -> list[bytes]:
     """Return those of the paths that are at or below ``root``, relative to it and with links resolved."""
-    root, resolved = root.resolve(), (each.resolve() for each in paths)
+    root = root.resolve()
+    resolved = (each.resolve() for each in paths)
     return [bytes(each.relative_to(root)) for each in resolved if each.is_relative_to(root)]
 
 
@@ -43,7 +44,8 @@ async def set_aside_differing(  # noqa: PLR0913 - options, given by name
     Returns the number of moved files. A file that has changed since the database was ``recovered`` stays, because new
     rows may refer to it. With ``keep_others``, so does a file whose name the set does not have. Raises OSError.
     """
-    namer, surplus = FileNamer(catalogue.stores.keyring), Surplus()
+    namer = FileNamer(catalogue.stores.keyring)
+    surplus = Surplus()
 
     def judge(batch: Sequence[tuple[Entry, Version | None]]) -> None:
         """Compare existing entries with their stored versions, and collect those that have to make way."""

@@ -51,8 +51,10 @@ class OldFile:
     @property
     def is_writable(self) -> bool:
         """Tell whether this is a regular file that the restore has the permission to overwrite in place."""
-        mode, user = self.status.st_mode, os.geteuid()
-        return stat.S_ISREG(mode) and (user == 0 or (user == self.status.st_uid and bool(mode & stat.S_IWUSR)))
+        mode = self.status.st_mode
+        user = os.geteuid()
+        may_write_as_owner = user == self.status.st_uid and bool(mode & stat.S_IWUSR)
+        return stat.S_ISREG(mode) and (user == 0 or may_write_as_owner)
 
 
 def aside_folder(data_dir: Path, now: datetime) -> Path:

@@ -43,7 +43,8 @@ def writes_log(data_dir: Path, extent: LogExtent) -> bool:
     own = max((data_dir / "pg_wal").glob("*.history"), default=None)
     if own is None or own.name != history_name(extent.timeline) or (data_dir / "recovery.signal").exists():
         return False
-    here, stored = own.read_bytes(), extent.history_files.get(extent.timeline)
+    here = own.read_bytes()
+    stored = extent.history_files.get(extent.timeline)
     same_forks = parse_history(extent.timeline, here) == parse_history(extent.timeline, stored)
     return same_forks and server_of(here) == server_of(stored)
 

@@ -74,7 +74,8 @@ class Replacement:
         Returns the number of the snapshot's bytes that were fetched, the plan with the end of the fetched WAL, and the
         records that `WalScan` has kept.
         """
-        progress, destination = self.progress, self.destination
+        progress = self.progress
+        destination = self.destination
         with disk_errors(destination.into):
             try:
                 with progress.phase("wal"):
@@ -98,7 +99,8 @@ class Replacement:
         This raises the errors of `prepare_replay` while the old database is still intact. Returns the plan with the end
         of the fetched WAL, and the records that `WalScan` has kept.
         """
-        destination, extent = self.destination, log.extent
+        destination = self.destination
+        extent = log.extent
         shutil.rmtree(self._staged, ignore_errors=True)
         destination.check_room({self._staged: plan.min_wal_room})
         self._staged.mkdir()
@@ -143,9 +145,11 @@ class Replacement:
         if others:
             hint = "mount a volume there, for the files that the stores lack; nothing was changed"
             self.destination.require_lasting(self._aside.parents[1], hint)
-        needed, device = dict(self.destination.space_needed(self.manifest, 0)), parent.stat().st_dev
+        needed = dict(self.destination.space_needed(self.manifest, 0))
+        device = parent.stat().st_dev
         for each in files:
-            taken, file = each.status.st_blocks * 512, self._wanted.get(each.path)
+            taken = each.status.st_blocks * 512
+            file = self._wanted.get(each.path)
             if each.path not in others:
                 needed[each.root] -= min(taken, file.size) if file else taken
             elif each.status.st_dev != device:
@@ -157,7 +161,8 @@ class Replacement:
 
         The chunks are not kept, because the disk may have no room for them. Raises Damaged, NotFound or Unavailable.
         """
-        manifest, place = self.manifest, self.manifest.places.__getitem__
+        manifest = self.manifest
+        place = self.manifest.places.__getitem__
         numbers = {patch.chunk for file in self._wanted.values() for patch in file.patches}
         for path, file in self._wanted.items():
             numbers.update(number for number, offset in chunks_of(file) if offset not in matches.get(path, ()))

@@ -56,10 +56,16 @@ def write_access_rules(into: Path, progress: Progress, server: ServerRecord | No
     ``restored`` is the folder with the snapshot's files. Returns a note for each file whose rules are unknown.
     """
     server = server or ServerRecord()
-    hba, ident = _hba(restored, progress, server), _ident(restored, server)
+    hba = _hba(restored, progress, server)
+    ident = _ident(restored, server)
     _write(into / HBA, _PASSWORDS_ONLY if hba is None else hba)
     _write(into / IDENT, ident or "")
-    return [_NO_HBA] * (hba is None) + [_NO_IDENT] * (ident is None and "map=" in (hba or ""))
+    notes = []
+    if hba is None:
+        notes.append(_NO_HBA)
+    elif ident is None and "map=" in hba:  # only a rule with a map needs pg_ident.conf
+        notes.append(_NO_IDENT)
+    return notes
 
 
 def update_access_rules(into: Path, progress: Progress, server: ServerRecord) -> None:
@@ -190,7 +196,8 @@ def _matching_lines(lines: Sequence[str], rules: Sequence[HbaRule]) -> list[str 
 
     A rule gets the first line that matches it, and that no earlier rule has got.
     """
-    unused, found = list(lines), []
+    unused = list(lines)
+    found = []
     for rule in rules:
         at = next((at for at, line in enumerate(unused) if _matches(line, rule)), None)
         found.append(None if at is None else unused.pop(at))
@@ -204,7 +211,8 @@ def _matches(line: str, rule: HbaRule) -> bool:
         rule, database=tuple(rule.database), user_name=tuple(rule.user_name), options=None
     ):
         return False
-    given, shown = _as_shown(parsed), set(rule.options or ())
+    given = _as_shown(parsed)
+    shown = set(rule.options or ())
     return shown <= given and not any(map(_SHOWN.match, given - shown))
 
 
@@ -249,7 +257,8 @@ def _parse(line: str) -> HbaRule | None:
         return None
     databases, users = (tuple(map(_unquoted, re.findall(_WORD, field))) for field in fields[1:3])
     rest = [_unquoted(field) for field in fields[3:]]
-    address, mask = None, None
+    address = None
+    mask = None
     if fields[0] != "local":
         address = rest.pop(0)
         try:

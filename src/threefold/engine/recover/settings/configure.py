@@ -62,7 +62,8 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
     Missing files are created, and settings that refer to files outside the folder are commented out. ``restored`` is
     the folder with the snapshot's files, if ``into`` has copies of only some of them.
     """
-    conf, auto_conf = into / CONF, into / AUTO_CONF
+    conf = into / CONF
+    auto_conf = into / AUTO_CONF
     lacking = [each.name for each in (conf, auto_conf) if not each.exists()]
     if CONF in lacking:
         write_durably(conf, _WRITTEN)
@@ -71,9 +72,9 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
     if server is not None:
         _write_settings(into, server, lacking)
     _remove_operator_settings(into, progress, server)
-    _report(
-        progress, server, [*_unknown(server, lacking), *write_access_rules(into, progress, server, restored or into)]
-    )
+    unknown = list(_unknown(server, lacking))
+    unknown += write_access_rules(into, progress, server, restored or into)
+    _report(progress, server, unknown)
 
 
 def update_files(into: Path, progress: Progress, server: ServerRecord) -> None:
@@ -99,7 +100,10 @@ def _report(progress: Progress, server: ServerRecord | None, unknown: list[str])
     """Show the notes about unknown settings and rules, and the GRANT with which they would be recorded in future."""
     for note in unknown:
         progress.note(note)
-    if unknown and server and server.role and (server.hba is None or server.known_dotted is not None):
+    if not unknown or server is None:
+        return
+    is_incomplete = server.hba is None or server.known_dotted is not None
+    if server.role and is_incomplete:
         progress.note(f"so that all access rules and settings are recorded from now on: {grant_rules(server.role)}")
 
 
@@ -113,9 +117,10 @@ def _write_settings(into: Path, server: ServerRecord, lacking: Collection[str]) 
     # Where the server read another file than the folder's postgresql.conf, the latter's values are wrong.
     everything = server.replaces_files or (server.location(CONF) != CONF and CONF not in lacking)
     recorded = {each.name.lower(): each for each in server.settings if _is_carried(each.name)}
-    for name in effective(into).keys() - recorded.keys() if everything else ():
-        if server.covers(name) and _is_carried(name):
-            _comment_out(_own_files(into), name)
+    if everything:
+        for name in effective(into).keys() - recorded.keys():
+            if server.covers(name) and _is_carried(name):
+                _comment_out(_own_files(into), name)
     wanted = [each for each in recorded.values() if everything or server.in_folder(each.file) not in read]
     _set(into, [each for each in wanted if not _is_kept(server, each.name, lacking)], server)
 
@@ -130,7 +135,8 @@ def _is_kept(server: ServerRecord, name: str, lacking: Collection[str]) -> bool:
 
     The record has the value that the old server was running with, which is then the older one.
     """
-    return not server.replaces_files and name in server.pending and server.location(CONF) == CONF and not lacking
+    has_servers_files = server.location(CONF) == CONF and not lacking
+    return name in server.pending and has_servers_files and not server.replaces_files
 
 
 def _set(into: Path, settings: list[Setting], server: ServerRecord) -> None:
@@ -139,26 +145,42 @@ def _set(into: Path, settings: list[Setting], server: ServerRecord) -> None:
     Settings of ALTER SYSTEM go to postgresql.auto.conf, so that RESET works on them. Others go to postgresql.conf, or
     to the file in which Patroni or CloudNativePG expects them.
     """
-    conf, auto_conf = into / CONF, into / AUTO_CONF
-    in_conf, in_auto = of_file(conf), of_file(auto_conf)
+    auto_conf = into / AUTO_CONF
+    in_conf = of_file(into / CONF)
+    in_auto = of_file(auto_conf)
     added: dict[Path, dict[str, str]] = {}
     yielding = yielding_file(into)
     for each in settings:
-        name, altered = each.name.lower(), server.in_folder(each.file) == AUTO_CONF
+        name = each.name.lower()
+        altered = server.in_folder(each.file) == AUTO_CONF
         if not each.file and (in_conf | in_auto).get(name) == each.value:
             continue
         # The command line overrides postgresql.auto.conf.
         if not altered and name in in_auto and (server.replaces_files or not each.file):
             _comment_out([auto_conf], name)
-        if (in_auto if altered else in_conf).get(name) != each.value:
-            _comment_out([auto_conf] if altered else _own_files(into), name)
-            # A value from Patroni's base file goes back there, because Patroni would drop it from postgresql.conf. With
-            # CloudNativePG, values go into the operator's file, because in postgresql.conf they would stay after it has
-            # taken over.
-            managed = yielding.name == OPERATOR_CONF or yielding.name == PATRONI_BASE == Path(each.file).name
-            added.setdefault(auto_conf if altered else yielding if managed else conf, {})[each.name] = each.value
+        present = in_auto if altered else in_conf
+        if present.get(name) == each.value:
+            continue
+        if altered:
+            _comment_out([auto_conf], name)
+            file = auto_conf
+        else:
+            _comment_out(_own_files(into), name)
+            file = yielding if _belongs_to_manager(each, yielding) else into / CONF
+        added.setdefault(file, {})[each.name] = each.value
     for file, values in added.items():
         write_durably(file, f"{_text(file).rstrip()}\n{_RECORDED}{conf_lines(values)}".lstrip("\n"))
+
+
+def _belongs_to_manager(setting: Setting, yielding: Path) -> bool:
+    """Decide whether a setting goes into the ``yielding`` file of a cluster manager, and not into postgresql.conf.
+
+    With CloudNativePG, all do, because in postgresql.conf they would stay after it has taken over. A value from
+    Patroni's base file goes back there, because Patroni would drop it from postgresql.conf.
+    """
+    if yielding.name == OPERATOR_CONF:
+        return True
+    return yielding.name == PATRONI_BASE and Path(setting.file).name == PATRONI_BASE
 
 
 def _unknown(server: ServerRecord | None, lacking: Collection[str]) -> Iterator[str]:

@@ -148,8 +148,10 @@ class Connections:
         )
         if not started:
             self._workers_stay_off()
-        kept = libraries_kept(before.get(PRELOADED, ""))
-        return {**severed, **WORKERS_OFF, **({PRELOADED: kept} if before.get(PRELOADED) else {})}
+        settings = {**severed, **WORKERS_OFF}
+        if libraries := before.get(PRELOADED):
+            settings[PRELOADED] = libraries_kept(libraries)
+        return settings
 
     async def separate(self, server: Server) -> None:
         """Disable the subscriptions of a promoted copy, and start it again with its replication workers allowed.

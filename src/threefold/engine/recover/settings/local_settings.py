@@ -108,7 +108,8 @@ def addresses(settings: Mapping[str, str], here: Mapping[str, str], file: str = 
     change the addresses, where ALTER SYSTEM is not the way.
     """
     settings = DEFAULT_ADDRESSES | dict(settings)
-    old, new = settings["listen_addresses"], here["listen_addresses"]
+    old = settings["listen_addresses"]
+    new = here["listen_addresses"]
     if set(setting_list(old)) - _LOOPBACK - set(setting_list(new)) and new != "*":
         option = shlex.quote(f"listen_addresses={old}")
         why = (

@@ -104,4 +104,7 @@ def _is_of_same_epoch(report: LeaderReport, other: LeaderReport | None) -> bool:
 
 def _newer(report: LeaderReport | None, before: LeaderReport | None) -> bool:
     """Decide whether the leader has written ``report`` since ``before`` was read, which shows that it is alive."""
-    return report is not None and (report.awaited or (before is not None and report.number > before.number))
+    if report is None:
+        return False
+    has_higher_number = before is not None and report.number > before.number
+    return report.awaited or has_higher_number

@@ -67,7 +67,8 @@ async def record_at(
 
     ``end`` is where the replay ends, and ``at`` the time of the last replayed commit or restore point.
     """
-    summary, own = manifest.summary, manifest.server
+    summary = manifest.summary
+    own = manifest.server
     # In a snapshot of a standby, the record is the primary's. The files can be older than that record, and the record
     # can be later than the target.
     of_standby = any(file.path == "standby.signal" for file in manifest.files)
@@ -144,7 +145,8 @@ def in_force(
 
 def is_newer(name: DocumentName, snapshot: Summary, record: ServerRecord | None) -> bool:
     """Decide whether a document of settings is from a later reload than the snapshot's own record. Pure."""
-    line, loaded = line_of(snapshot.part, snapshot.timeline), _loaded(record)
+    line = line_of(snapshot.part, snapshot.timeline)
+    loaded = _loaded(record)
     if name.line != line:
         return name.line > line
     if name.loaded == loaded:

@@ -209,8 +209,10 @@ class ServerFiles:
         """
         settings = effective(self.into) | self.start_overrides | dict(self.chosen) | self.raised
         for name, value in local_settings.limits(settings, limits).items():
-            stays = permanently and name not in self.chosen
-            (self.start_overrides if stays else self.raised)[name] = value
+            if permanently and name not in self.chosen:
+                self.start_overrides[name] = value
+            else:
+                self.raised[name] = value
 
     def keep_limits(self, last_limits: Mapping[str, str]) -> None:
         """Increase limits such as max_connections in the recovered server's settings to the primary's last values.
@@ -266,7 +268,8 @@ class ServerFiles:
 
     def _write(self) -> None:
         """Write both versions of postgresql.auto.conf: the one for the replay, and the final one next to it."""
-        auto_conf, promoted = self.into / AUTO_CONF, self.into / overrides.PROMOTED
+        auto_conf = self.into / AUTO_CONF
+        promoted = self.into / overrides.PROMOTED
         final = (promoted if promoted.exists() else auto_conf).read_text(errors="surrogateescape")
         settings = {**self.start_overrides, **self.chosen}
         replaying = overrides.while_replaying(self.restore_command, self.raised)
@@ -275,7 +278,8 @@ class ServerFiles:
             isolated = self.connections is not None and self.connections.isolated
             above = {name: settings.pop(name) for name in WORKERS_OFF if isolated}
             set_below_manager(self.into, settings)
-            final, settings = overrides.without(final, settings), above
+            final = overrides.without(final, settings)
+            settings = above
             del replaying["max_standby_archive_delay"]  # it would stay if Patroni starts the replay
         final = overrides.appended(final, settings) if settings else final
         write_durably(promoted, final)
@@ -323,8 +327,11 @@ async def adapt_standby_files(into: Path, server: Server, progress: Progress, ch
     """
     for name in NOT_IN_FILES:
         take_out(into, name, progress, "it would keep the standby from following")
-    for fitted in (adapt_file_settings, adapt_memory_settings) if server.pid is None else (adapt_file_settings,):
-        changes = await fitted(into, server, progress, chosen)
+    adaptations = [adapt_file_settings]
+    if server.pid is None:
+        adaptations.append(adapt_memory_settings)
+    for adapt in adaptations:
+        changes = await adapt(into, server, progress, chosen)
         if changes:
             path = into / AUTO_CONF
             write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), changes))
@@ -343,7 +350,8 @@ async def adapt_file_settings(
     changes = _reported(
         [*local_settings.paths(files, machine), *local_settings.libraries(files, machine)], progress, chosen
     )
-    why, found = f"PostgreSQL {server.binaries.version} here does not accept it", True
+    why = f"PostgreSQL {server.binaries.version} here does not accept it"
+    found = True
     while found:  # repeat, because an earlier line may have a rejected value for the same setting
         files = effective(into)
         refused = await asyncio.to_thread(rejected_settings, server.binaries, {**files, **changes})

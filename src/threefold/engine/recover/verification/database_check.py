@@ -46,7 +46,9 @@ def _amcheck(program: Path, dsn: str, *, install: bool) -> str:
         passwords.write(f"*:*:*:*:{escaped}\n")
         passwords.flush()
         environment = {"LC_ALL": "C", "PGPASSFILE": passwords.name}
-        options = ["--all", "--no-password", *(["--install-missing"] if install else [])]
+        options = ["--all", "--no-password"]
+        if install:
+            options.append("--install-missing")
         where = [f"--maintenance-db={parts.get('dbname', 'postgres')}"]
         for flag, name in (("--host", "host"), ("--port", "port"), ("--username", "user")):
             if name in parts:

@@ -159,7 +159,8 @@ async def _verify_chunks(
     async def check_pack(pack: str, chunks: Mapping[bytes, ChunkLocation]) -> None:
         """Verify all stores' copies of one pack, and add the result to the report."""
         async with room:
-            bad_everywhere, copies = set(chunks), 0
+            bad_everywhere = set(chunks)
+            copies = 0
             for name in vault.stores:
                 bad = await vault.bad_chunks(name, pack, chunks)
                 if isinstance(bad, Unavailable):
@@ -191,7 +192,8 @@ async def _verify_log(
     if isinstance(log, ThreefoldError):
         report.problems.append(unrestorable("unreadable", "log", log.message, log.hint or "start `threefold protect`"))
         return
-    report.wal_start, report.wal_end = log.extent.start, log.extent.end
+    report.wal_start = log.extent.start
+    report.wal_end = log.extent.end
     summaries = (await vault.catalogue()).summaries
     if summaries and all(summary.part != log.extent.part or summary.is_single for summary in summaries):
         what = "the newest part of the log has no snapshot, so its changes cannot be recovered yet"

@@ -70,7 +70,8 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
 
     With ``deep``, every copy is also read and authenticated.
     """
-    found, where = VerifiedSet(stores.name), f"{object_keys.PREFIX}/{stores.name}"
+    found = VerifiedSet(stores.name)
+    where = f"{object_keys.PREFIX}/{stores.name}"
     report.files.append(found)
     progress.step("verify-files", f"{stores.name}: reading the list of files", unit="objects")
     with closing(_RecordingCatalogue(stores)) as catalogue:
@@ -89,7 +90,8 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
             what = "no store has it intact, so changes of files are lost"
             report.problems.append(unrestorable("file-changes-lost", key, what, _LOST_REMEDY))
         found.incomplete = "" if catalogue.lost else catalogue.incomplete(catalogue.moment_at(None))
-        needed, check = catalogue.needed(), _Check(catalogue, found)
+        needed = catalogue.needed()
+        check = _Check(catalogue, found)
         found.objects = len(needed)
         await check.presence(needed)
         if deep:
@@ -113,7 +115,9 @@ class _Check:
 
     def __init__(self, catalogue: Catalogue, found: VerifiedSet) -> None:
         """Prepare to check the objects that ``catalogue`` refers to. ``found`` receives the set's results."""
-        self._catalogue, self._stores, self._found = catalogue, catalogue.stores, found
+        self._catalogue = catalogue
+        self._stores = catalogue.stores
+        self._found = found
         self._unknown: set[str] = set()  # objects of which a store may have a good copy
         self._reported: set[tuple[str, str]] = set()
         self.bad_copies: dict[tuple[str, tuple[str, str, str]], list[str]] = defaultdict(list)
@@ -163,7 +167,8 @@ class _Check:
 
         If no copy is intact and all stores have answered, the chunks that are lost with it are recorded.
         """
-        damaged, intact = [], False
+        damaged = []
+        intact = False
         for name, store in self._stores.stores.items():
             if key in self._unknown and (name, key) in self._reported:
                 continue
@@ -186,7 +191,8 @@ class _Check:
 
         Each copy may have other chunks intact.
         """
-        catalogue, lost = self._catalogue, set()
+        catalogue = self._catalogue
+        lost = set()
         for index in (index for index, each in enumerate(catalogue.containers) if each.key == key):
             for (name,) in catalogue.table.query("SELECT name FROM chunks WHERE container = ?", index):
                 if not any(self._opens(name, body) for body in copies):
