@@ -18,6 +18,7 @@ import json
 import os
 import shutil
 import signal
+import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -29,6 +30,7 @@ import psutil
 from bench import backrest_data, pgbackrest
 from bench.child import ProcessResult, run
 from bench.rig import SERVER_SETTINGS, STORES, Rig
+from bench.timeline import Timeline
 from threefold.postgres.server.process import Server
 from threefold.setup.create import free_ports
 
@@ -112,12 +114,16 @@ def time_snapshot(rig: Rig, name: str) -> Figures:
 
 
 def time_recovery(rig: Rig, name: str, megabytes: float, *options: str, victim: str = "") -> Figures:
-    """Time a recovery. ``victim``: the store that is stopped when half of the data is restored."""
+    """Time a recovery. ``victim``: the store that is stopped when half of the data is restored.
+
+    The timeline of the recovery goes to stderr.
+    """
     folder = rig.base / "recovered"
     (port,) = free_ports(1)
     stopped: list[float] = []
 
     def on_line(line: str) -> None:
+        timeline.add_line(line)
         event = json.loads(line)
         half = event.get("step") == "restore" and event["total"] and event["done"] * 2 >= event["total"]
         if victim and half and not stopped:
@@ -126,6 +132,7 @@ def time_recovery(rig: Rig, name: str, megabytes: float, *options: str, victim: 
 
     _checkpoint_and_sync(rig)
     before = rig.cpu()
+    timeline = Timeline()
     try:
         ran = run(
             _verb(rig, "recover", "--into", str(folder), "--start", "--port", str(port), *options), on_line=on_line
@@ -134,6 +141,7 @@ def time_recovery(rig: Rig, name: str, megabytes: float, *options: str, victim: 
         if stopped:
             os.kill(rig.processes[victim].pid, signal.SIGCONT)
     after = rig.cpu()
+    print(f"{name}:\n{timeline.table()}\n", file=sys.stderr)
     done = _result(ran.out)
     with contextlib.suppress(psutil.NoSuchProcess):
         postmaster = psutil.Process(done["pid"])

@@ -5,7 +5,7 @@ and bulk updates. It has 128 MB of buffers, and a checkpoint every 30 seconds. T
 the server accepts writes with its own settings, and all data is on the disk.
 
 pgBackRest's *tuned* replay has the settings that Threefold chooses, such as fsync = off and large buffers. Like
-Threefold's, it is followed by a stop, a sync and a start.
+Threefold's, it is followed by a stop, a sync and a start. The timelines of Threefold's recoveries go to stderr.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ from bench.child import run
 from bench.distance import ROUND_TRIP_S, distant_stores
 from bench.pgbackrest import Repository
 from bench.rig import Rig
+from bench.timeline import Timeline
 from threefold.engine.recover.replay.fast_replay import replay_settings, sync_data_folder
 from threefold.postgres.server.process import Server
 from threefold.setup.create import free_ports
@@ -162,13 +164,14 @@ class _Trial:
 
     def _ours(self) -> None:
         sockets = f"unix_socket_directories={self._rig.conninfo['host']}"
-        self._recover(
-            "--start", "--no-service", "--port", str(self._port), "--set", sockets, "--set", "archive_mode=off"
-        )
+        start = ("--start", "--no-service", "--port", str(self._port), "--set", sockets, "--set", "archive_mode=off")
+        print(f"{self._recover(*start).table()}\n", file=sys.stderr)
 
-    def _recover(self, *options: str) -> None:
-        options += ("--production", "--config", str(self._rig.config))
-        run(self._rig.threefold("recover", "--into", str(self._folder), *options))
+    def _recover(self, *options: str) -> Timeline:
+        options += ("--production", "--json", "--config", str(self._rig.config))
+        timeline = Timeline()
+        run(self._rig.threefold("recover", "--into", str(self._folder), *options), on_line=timeline.add_line)
+        return timeline
 
     def _untuned(self, repository: Repository) -> None:
         repository.restore(self._folder)
