@@ -93,6 +93,12 @@ def test_only_the_changed_files_of_a_group_differ(root, stored):
     assert found == {b"a/8": True, b"b/0": False, b"c/8": False, b"d/5": True, b"e/45": True}
 
 
+def test_an_unchanged_folder_is_counted_and_compared_without_decoding_its_records(root, stored, monkeypatch):
+    monkeypatch.delattr("threefold.storage.files.block_table.marshal")
+    assert stored.totals()[:2] == (len(FILES), sum(map(len, FILES.values())))
+    assert not list(stored.differences(b"", Folder(root).scan(b""), NO_LIMIT))
+
+
 def test_a_group_with_the_same_status_under_other_paths_differs(root, stored):
     folder, group = Folder(root).scan(b"a")
     scan = [folder, group._replace(prefix=b"a/x")]

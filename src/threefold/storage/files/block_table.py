@@ -3,6 +3,8 @@
 SQLite takes several microseconds to insert or read a row. A manifest and a first copy have their versions in tree
 order, so `add` keeps some hundred neighbours together as one *block*. The key ranges of the blocks do not overlap.
 All other versions are rows, also within the range of a block, and each read merges the two by the versions' numbers.
+
+A block also has the status of its versions in one piece. A scan that finds no change therefore never decodes a record.
 """
 
 from __future__ import annotations
@@ -11,27 +13,48 @@ import marshal
 import threading
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from itertools import islice
+from functools import cached_property
+from itertools import count
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 from threefold.storage.files import version as versions
 from threefold.storage.files.version_table import Page, Row, VersionTable, page_of
 
 _BLOCK_VERSIONS: Final = 256
+_BETWEEN_KEYS: Final = b"/"  # no sort key contains it
 _WITHOUT_REFERENCES: Final = 2  # this version of marshal is the fastest way to store lists of bytes
+_BLOCK_FROM: Final = """
+SELECT number, keys, stats, records FROM blocks
+WHERE last = (SELECT min(last) FROM blocks WHERE last >= ?) AND first < ?
+"""
 
 
-class _Block(NamedTuple):
-    """Versions as three lists of the same length, sorted by key and number."""
+class _Block(Page):
+    """The versions in one row of the table ``blocks``. They have consecutive numbers from ``number`` on."""
 
-    keys: list[bytes]
-    numbers: list[int]
-    records: list[bytes]
+    def __init__(self, number: int, keys: bytes, stats: bytes, records: bytes) -> None:
+        """Take the columns of the row. ``records`` stays encoded until it is needed."""
+        super().__init__(keys.split(_BETWEEN_KEYS), [])
+        self.stats = stats
+        self._number = number
+        self._encoded = records
+
+    @cached_property
+    def records(self) -> list[bytes]:
+        """Return the record of each version. The first use decodes them."""
+        records: list[bytes] = marshal.loads(self._encoded)  # noqa: S302 - written by `BlockTable`
+        return records
 
     def rows(self, first: int = 0, end: int | None = None) -> Iterator[Row]:
         """Return the block's versions from index ``first`` to before ``end``, as rows of key, number and record."""
-        return zip(self.keys[first:end], self.numbers[first:end], self.records[first:end], strict=True)
+        return zip(self.keys[first:end], count(self._number + first), self.records[first:end])
+
+    def part(self, first: int, end: int) -> Page:
+        """Return the block's versions from index ``first`` to before ``end`` as a page."""
+        if end - first == len(self.keys):
+            return self
+        return Page(self.keys[first:end], self.records[first:end])
 
 
 class BlockTable(VersionTable):
@@ -44,24 +67,26 @@ class BlockTable(VersionTable):
     def __init__(self) -> None:
         """Create an empty temporary table of versions, with a second table for the blocks."""
         super().__init__()
-        self.query("CREATE TABLE blocks (first BLOB, last BLOB UNIQUE, content BLOB)")
+        self.query("CREATE TABLE blocks (first BLOB, last BLOB UNIQUE, number, keys, stats, records)")
         self._indexing, self._has_inodes = threading.Lock(), False
         self._last_read: _Block | None = None  # a scan asks for neighbouring paths, and decoding a block is slow
 
     def add(self, records: bytes) -> None:
         """Add the versions of an entry or of a manifest's piece: as blocks, and a small remainder as rows."""
         keys, parts = versions.split_all(records)
-        found = _Block(keys, list(islice(self._numbers, len(keys))), parts)
         if keys != sorted(keys):
-            found = _Block(*map(list, zip(*sorted(found.rows()), strict=True)))
+            in_order = sorted(zip(keys, parts, strict=True), key=itemgetter(0))  # versions of a path keep their order
+            keys = [key for key, _ in in_order]
+            parts = [record for _, record in in_order]
         first = 0
         while len(keys) - first >= _BLOCK_VERSIONS // 4:
-            end = bisect_right(found.keys, found.keys[min(first + _BLOCK_VERSIONS, len(keys)) - 1])
-            self._add_block(_Block(found.keys[first:end], found.numbers[first:end], found.records[first:end]))
+            last_key = keys[min(first + _BLOCK_VERSIONS, len(keys)) - 1]
+            end = bisect_right(keys, last_key)  # all versions of a path are in one block
+            self._add_block(Page(keys[first:end], parts[first:end]))
             first = end
-        self._insert(found.rows(first))
+        self._insert(zip(keys[first:], self._numbers, parts[first:], strict=False))
 
-    def _add_block(self, block: _Block) -> None:
+    def _add_block(self, block: Page) -> None:
         """Store a block so that the key ranges of all blocks stay apart.
 
         If it overlaps several blocks, its versions are stored as rows instead. A single block that it overlaps is
@@ -71,19 +96,21 @@ class BlockTable(VersionTable):
         following = self.query("SELECT first, last FROM blocks WHERE last >= ? ORDER BY last LIMIT 2", first)
         overlapped = [end for start, end in following if start <= last]
         if len(overlapped) > 1:
-            self._insert(block.rows())
+            self._insert(zip(block.keys, self._numbers, block.records, strict=False))
             return
         if overlapped and (other := self._block_from(first)):  # its few keys may span the whole set
             self._insert(other.rows())
             self.query("DELETE FROM blocks WHERE last = ?", overlapped[0])
-        self.query("INSERT INTO blocks VALUES (?, ?, ?)", first, last, marshal.dumps(tuple(block), _WITHOUT_REFERENCES))
+        number = next(self._numbers)
+        self._numbers = count(number + len(block.keys))
+        columns = number, _BETWEEN_KEYS.join(block.keys), block.stats, marshal.dumps(block.records, _WITHOUT_REFERENCES)
+        self.query("INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?)", first, last, *columns)
         self._has_inodes = False
 
     def _block_from(self, key: bytes, end: bytes = versions.below(b"")[1]) -> _Block | None:
         """Return the first block whose range overlaps the keys from ``key`` to before ``end``."""
-        statement = "SELECT CASE WHEN first < ? THEN content END FROM blocks WHERE last >= ? ORDER BY last LIMIT 1"
-        found = self.query(statement, end, key)
-        return _Block(*marshal.loads(found[0][0])) if found and found[0][0] else None  # noqa: S302 - written above
+        found = self.query(_BLOCK_FROM, key, end)
+        return _Block(*found[0]) if found else None
 
     def _blocks(self, first: bytes, end: bytes) -> Iterator[_Block]:
         """Yield, in order, the blocks whose ranges overlap the keys from ``first`` to before ``end``."""
@@ -105,7 +132,9 @@ class BlockTable(VersionTable):
     def deletions(self) -> int:
         """Count the versions that delete a path, in blocks and in rows."""
         blocks = self._blocks(*versions.below(b""))
-        return super().deletions() + sum(not each[versions.KIND_AT] for block in blocks for each in block.records)
+        return super().deletions() + sum(
+            versions.kinds_in(block.stats).count(versions.Kind.DELETED) for block in blocks
+        )
 
     def paths_with_inode(self, inode: int) -> list[bytes]:
         """Return the paths that have a version with this inode number. The first call builds an index."""
@@ -136,7 +165,6 @@ class BlockTable(VersionTable):
             for rows in filter(None, self._rows(first, block_end)):
                 before, at = at, bisect_right(block.keys, rows[-1][0])
                 yield page_of(sorted([*block.rows(before, at), *rows]))
-            rest = slice(at, bisect_left(block.keys, block_end))
-            yield block.keys[rest], block.records[rest]
+            yield block.part(at, bisect_left(block.keys, block_end))
             first = block_end
         yield from super()._pages(first, end)

@@ -9,7 +9,7 @@ file with attributes, which therefore needs the feature ``file-attributes``.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from enum import IntEnum
 from hashlib import sha256
@@ -138,11 +138,21 @@ def decode(record: bytes) -> Version:
 # Parts of a record, for loops over all files.
 stat_of: Final = _STAT.unpack_from  # from ``kind`` to ``inode``
 origin_of: Final = _ORIGIN.unpack_from  # from ``run`` to ``before``, and ``watched``
-totals_of: Final = struct.Struct(">10xB10xQ8xq").unpack_from  # ``kind``, ``size`` and ``ctime_ns``
 KIND_AT: Final = _LENGTHS.size
 INODE_AT: Final = _STAT.size - 8
 STAT: Final = struct.Struct(">BHIIQqqQ")  # the same fields as `stat_of`, without the bytes before them
-stat_bytes: Final = itemgetter(slice(KIND_AT, _STAT.size))
+totals_in: Final = struct.Struct(">B10xQ8xq8x").iter_unpack  # ``kind``, ``size`` and ``ctime_ns`` of each `STAT`
+_stat_bytes: Final = itemgetter(slice(KIND_AT, _STAT.size))
+
+
+def stats_of(records: Iterable[bytes]) -> bytes:
+    """Return the packed `STAT` of each of these records, concatenated."""
+    return b"".join(map(_stat_bytes, records))
+
+
+def kinds_in(stats: bytes) -> bytes:
+    """Return the `Kind` in each of these concatenated `STAT`s, as one byte each."""
+    return stats[:: STAT.size]
 
 
 def split(records: bytes | bytearray) -> Iterator[tuple[bytes | bytearray, bytes | bytearray]]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, count, groupby, islice, starmap
+from functools import cached_property
+from itertools import chain, count, groupby, islice
 from operator import itemgetter
 from typing import Any, ClassVar, Final
 
@@ -14,7 +15,6 @@ from threefold.storage.files import version as versions
 from threefold.storage.files.objects import ChunkRow
 
 Row = tuple[bytes, int, bytes]  # the sort key, the number in the order of adding, and the record
-Page = tuple[list[bytes], list[bytes]]  # the sort keys and the records of some versions
 
 _PAGE: Final = 1000
 _ROWS_IN_INSERT: Final = 50  # each smaller number is another statement in the cache of 128
@@ -77,9 +77,31 @@ def _disk_error(error: sqlite3.OperationalError) -> ThreefoldError:
     )
 
 
+class Page:
+    """Some versions in tree order: the sort key, the record and the status of each."""
+
+    def __init__(self, keys: list[bytes], records: list[bytes]) -> None:
+        self.keys = keys
+        self._records = records
+
+    @property
+    def records(self) -> list[bytes]:
+        """Return the record of each version."""
+        return self._records
+
+    @cached_property
+    def stats(self) -> bytes:
+        """Return the packed `STAT` of each version, concatenated. A comparison with a scan needs only these."""
+        return versions.stats_of(self.records)
+
+    def items(self) -> Iterator[tuple[bytes, bytes]]:
+        """Return the sort key and the record of each version."""
+        return zip(self.keys, self.records, strict=True)
+
+
 def page_of(rows: Sequence[Row]) -> Page:
-    """Convert rows of versions to a page: the list of their sort keys, and the list of their records."""
-    return [row[0] for row in rows], [row[2] for row in rows]
+    """Convert rows of versions to a page."""
+    return Page([row[0] for row in rows], [row[2] for row in rows])
 
 
 class VersionTable(Scratch):
@@ -139,7 +161,7 @@ class VersionTable(Scratch):
 
         Paths whose sort key is below ``start`` are skipped.
         """
-        for key, rows in groupby(chain.from_iterable(starmap(zip, self.pages(under, start))), itemgetter(0)):
+        for key, rows in groupby(chain.from_iterable(map(Page.items, self.pages(under, start))), itemgetter(0)):
             yield key, [row[1] for row in rows]
 
     def pages(self, under: bytes = b"", start: bytes = b"") -> Iterator[Page]:

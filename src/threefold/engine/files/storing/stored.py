@@ -11,10 +11,11 @@ from threefold.engine.files.sources.plain_files import Found, PlainFiles
 from threefold.engine.files.sources.source import Stat
 from threefold.storage.files import version as versions
 from threefold.storage.files.choice import Lineage, is_visible
-from threefold.storage.files.version import Flag, Kind, Version, sort_key
+from threefold.storage.files.version import STAT, Flag, Kind, Version, sort_key
 from threefold.storage.files.version_table import Page, VersionTable
 
-_END = (b"\xff" * 301, b"")
+_END = b"\xff" * 301  # above every sort key
+_Status = tuple[int, ...]  # the fields of a `Stat`
 _kind_of = itemgetter(versions.KIND_AT)
 
 
@@ -44,7 +45,7 @@ class StoredFiles:
     def current(self, path: bytes) -> Version | None:
         """Return the current version of a path, or None if the path was never stored or is deleted."""
         records = self._table.records(path)
-        _, found = self._current([path] * len(records), records)
+        found = self._current(Page([path] * len(records), records)).records
         return versions.decode(found[0]) if found else None
 
     def is_trusted(self, version: Version) -> bool:
@@ -53,7 +54,7 @@ class StoredFiles:
 
     def files(self, tree: bytes) -> Iterator[bytes]:
         """Return the paths of the stored regular files at and below a path, in tree order."""
-        current = chain.from_iterable(starmap(zip, self._pages(tree)))
+        current = chain.from_iterable(map(Page.items, self._pages(tree)))
         return (key.replace(b"\0", b"/") for key, record in current if _kind_of(record) == Kind.FILE)
 
     def with_inode(self, inode: int) -> list[Version]:
@@ -65,8 +66,8 @@ class StoredFiles:
         """Return the number of current files, their bytes together, and their newest ctime."""
         files = size = newest = 0
         file = int(Kind.FILE)
-        for _, records in self._pages(b""):
-            for kind, length, ctime_ns in map(versions.totals_of, records):
+        for page in self._pages(b""):
+            for kind, length, ctime_ns in versions.totals_in(page.stats):
                 if kind == file:
                     files += 1
                     size += length
@@ -86,19 +87,19 @@ class StoredFiles:
         A file whose ctime is ``doubt_ns`` or later may have changed again within one tick of the clock, so it differs
         too. ``has_attributes`` says whether a file has extended attributes.
         """
-        stored = _Cursor(self._pages(tree))
+        stored = _Cursor(self._pages(tree), with_records=not self._trusted)
         for path, stat in self._without_unchanged(found, stored, doubt_ns):
             wanted = sort_key(path)
             while stored.key < wanted:
                 yield stored.take_path(), None
-            same = stored.key == wanted and self._is_same(path, stored.record, stat, has_attributes)
+            same = stored.key == wanted and self._is_same(path, stored, stat, has_attributes)
             if not same or stat.ctime_ns >= doubt_ns:  # type: ignore[union-attr]
                 yield path, stat
             if stored.key == wanted:
                 stored.advance(1)
             while isinstance(stat, OSError) and stored.key < versions.below(path)[1]:
                 stored.advance(1)
-        while stored.record:
+        while stored.key != _END:
             yield stored.take_path(), None
 
     def _without_unchanged(
@@ -114,20 +115,21 @@ class StoredFiles:
                 yield from each.entries()
 
     def _is_same(
-        self, path: bytes, record: bytes, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
+        self, path: bytes, stored: _Cursor, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
     ) -> bool:
-        """Decide whether a path needs no reading: its status equals the stored ``record``, whose content is trusted."""
-        same = versions.stat_of(record) == stat or self._lacks_only_flag(path, record, stat, has_attributes)
-        return same and (self._trusted or self.is_trusted(versions.decode(record)))
+        """Decide whether a path needs no reading: it has the status of the version at ``stored``, which is trusted."""
+        status = stored.status()
+        same = status == stat or self._lacks_only_flag(path, status, stat, has_attributes)
+        return same and (self._trusted or self.is_trusted(stored.version()))
 
     def _lacks_only_flag(
-        self, path: bytes, record: bytes, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
+        self, path: bytes, stored: _Status, stat: Stat | OSError, has_attributes: Callable[[bytes], bool]
     ) -> bool:
         """Decide whether a file that was stored without its extended attributes is unchanged, and need not be read.
 
         That is so if the stores still may not get its attributes, or if an earlier build stored it and it has none.
         """
-        kind, mode, *rest = versions.stat_of(record)
+        kind, mode, *rest = stored
         if not path or isinstance(stat, OSError) or stat.is_folder or (kind, *rest) != (stat.kind, *stat[2:]):
             return False
         if mode & Flag.ATTRIBUTES_OMITTED:
@@ -160,15 +162,18 @@ class StoredFiles:
 
     def _pages(self, tree: bytes) -> Iterator[Page]:
         """Return the keys and records of the current versions at and below a path, in tree order, a page at a time."""
-        return starmap(self._current, self._table.pages(tree))
+        return map(self._current, self._table.pages(tree))
 
-    def _current(self, keys: list[bytes], records: list[bytes]) -> Page:
-        """Return the last visible record of each key, unless it is a deletion."""
-        last = _last_visible(self._lineage, keys, records) if self._lineage else dict(zip(keys, records, strict=True))
+    def _current(self, page: Page) -> Page:
+        """Return the last visible version of each key, unless it is a deletion."""
+        if self._lineage:
+            last = _last_visible(self._lineage, page.keys, page.records)
+        elif len(set(page.keys)) == len(page.keys) and Kind.DELETED not in versions.kinds_in(page.stats):
+            return page  # the usual case, in which no record has to be decoded
+        else:
+            last = dict(page.items())
         exists = list(map(_kind_of, last.values()))
-        if len(last) == len(keys) and all(exists):
-            return keys, list(last.values())
-        return list(compress(last, exists)), list(compress(last.values(), exists))
+        return Page(list(compress(last, exists)), list(compress(last.values(), exists)))
 
 
 def _last_visible(lineage: Lineage, keys: list[bytes], records: list[bytes]) -> dict[bytes, bytes]:
@@ -194,20 +199,30 @@ def _inherited(lineage: Lineage, records: list[bytes]) -> bytes:
 
 
 class _Cursor:
-    """A position among the current versions in tree order. At the end, ``key`` is above all and ``record`` is empty."""
+    """A position among the current versions in tree order. At the end, ``key`` is `_END`."""
 
-    def __init__(self, pages: Iterator[Page]) -> None:
-        """Position the cursor at the first version in ``pages``."""
+    def __init__(self, pages: Iterator[Page], *, with_records: bool) -> None:
+        """Position the cursor at the first version in ``pages``. Only `version` needs the records, which cost time."""
         self._pages = pages
-        self._keys: list[bytes] = []
+        self._with_records = with_records
         self._records: list[bytes] = []
+        self._keys: list[bytes] = []
+        self._stats = b""
         self._at = 0
         self.advance(0)
 
     def advance(self, count: int) -> None:
-        """Move on by ``count`` versions, and set ``key`` and ``record`` to the version there."""
+        """Move on by ``count`` versions, and set ``key`` to that of the version there."""
         self._at += count
-        self.key, self.record = (self._keys[self._at], self._records[self._at]) if self._has(1) else _END
+        self.key = self._keys[self._at] if self._has(1) else _END
+
+    def status(self) -> _Status:
+        """Return the status of the version at the cursor."""
+        return STAT.unpack_from(self._stats, self._at * STAT.size)
+
+    def version(self) -> Version:
+        """Return the version at the cursor, which must have been created ``with_records``."""
+        return versions.decode(self._records[self._at])
 
     def take_path(self) -> bytes:
         """Return the path of the version at the cursor, and move on to the next one."""
@@ -222,13 +237,16 @@ class _Cursor:
         following = slice(self._at, self._at + len(files.names))
         prefix = sort_key(files.prefix)
         same_paths = b"/".join(self._keys[following]) == prefix + (b"/" + prefix).join(files.names)  # no key has "/"
-        return same_paths and b"".join(map(versions.stat_bytes, self._records[following])) == files.stats
+        return same_paths and self._stats.startswith(files.stats, self._at * STAT.size)
 
     def _has(self, count: int) -> bool:
         """Read pages until ``count`` versions from the cursor on are in memory. Returns False if there are fewer."""
         while len(self._keys) - self._at < count:
             if (page := next(self._pages, None)) is None:
                 return False
-            self._keys, self._records = self._keys[self._at :] + page[0], self._records[self._at :] + page[1]
+            self._keys = self._keys[self._at :] + page.keys
+            self._stats = self._stats[self._at * STAT.size :] + page.stats
+            if self._with_records:
+                self._records = self._records[self._at :] + page.records
             self._at = 0
         return True
