@@ -1,18 +1,20 @@
 """`python -m bench.files`: measures the protection of an application's files, and compares each ratio with its target.
 
-The methods are in files_commits.py, files_burden.py, files_copy.py and files_later.py.
+The methods are in files_commits.py, files_burden.py, files_copy.py, files_restart.py and files_later.py.
 """
 
 from __future__ import annotations
 
 import argparse
+import compileall
 import json
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from bench import files_burden, files_commits, files_copy, files_later
+import threefold
+from bench import files_burden, files_commits, files_copy, files_later, files_restart
 from bench.machine import machine
 from threefold.kernel.errors import NotFound
 
@@ -24,7 +26,8 @@ _PARTS: dict[str, Callable[[argparse.Namespace], dict[Any, Any]]] = {
     "folders": lambda given: files_burden.many_folders(given.dir, given.files, given.rounds * given.seconds),
     "copy": lambda given: files_copy.compare(given.dir, given.files, given.megabytes, given.rounds),
     "restore": lambda given: files_copy.restores(given.dir, given.files, given.megabytes, given.rounds),
-    "restart": lambda given: files_copy.restarts(given.dir, given.many, given.rounds),
+    "first": lambda given: files_restart.first_start(given.dir, given.many),
+    "restart": lambda given: files_restart.restarts(given.dir, given.many, given.rounds),
     "later": lambda given: files_later.until_start(given.dir, given.files, given.megabytes, given.scale, given.rounds),
 }
 _HEADS = {
@@ -36,7 +39,8 @@ _HEADS = {
     "copy": "| first copy: seconds | CPU s | peak MB | restore: seconds | CPU s | peak MB",
     "restore": "| restore: seconds | CPU s | peak MB",
     "later": "| seconds until the application can start | of those for files | until the command ends",
-    "restart": "| seconds until it confirms | until all is stored | CPU s | peak MB",
+    "first": "| seconds until it confirms | CPU s until then | seconds until all is stored | peak MB",
+    "restart": "| seconds until it confirms | CPU s until then | seconds until all is stored | peak MB",
 }
 
 
@@ -51,14 +55,18 @@ def main() -> None:
     parser.add_argument("--log", type=float, default=50, help="megabytes of the file for log; default: 50")
     parser.add_argument("--megabytes", type=float, default=5000, help="their total size; default: 5000")
     parser.add_argument("--scale", type=int, default=20, help="of pgbench, for later; default: 20 (300 MB)")
-    parser.add_argument("--many", type=int, default=1_000_000, help="number of files for restart; default: 1000000")
+    parser.add_argument("--many", type=int, default=1_000_000, help="files for first, restart; default: 1000000")
     parser.add_argument("--dir", type=Path, help="a folder on the disk to measure; copy needs 6 times the files' size")
     parser.add_argument("--json", action="store_true", help="print only one JSON object to stdout")
     options = parser.parse_args()
-    found: dict[str, Any] = {"machine": machine()}
+    found: dict[str, Any] = {"machine": machine(), "peers": {}}
+    # An installed package has its bytecode, whatever PYTHONDONTWRITEBYTECODE says.
+    compileall.compile_dir(Path(threefold.__file__).parent, quiet=1)
     for part in options.only or _PARTS:
         print(f"... {part}", file=sys.stderr, flush=True)
         try:
+            if part in {"copy", "restore"}:
+                found["peers"][part] = files_copy.peer(only_restore=part == "restore")
             found[part] = _PARTS[part](options)
         except NotFound as error:
             print(f"not measured: {error.message}\nhint: {error.hint}", file=sys.stderr, flush=True)
@@ -86,9 +94,15 @@ def _results(found: dict[str, Any]) -> Iterator[tuple[str, float, str]]:
     if later := found.get("later"):
         ratio = later["files later"]["start_s"] / later["database alone"]["start_s"]
         yield "time_until_start_against_database_alone", ratio, "at most 1.2"
-    if starts := found.get("restart"):
+    yield from _results_of_starts(found)
+
+
+def _results_of_starts(found: dict[str, Any]) -> Iterator[tuple[str, float, str]]:
+    if starts := found.get("first", {}) | found.get("restart", {}):
         yield "peak_memory_mb", max(start["peak_mb"] for start in starts.values()), "at most 300"
-        yield "seconds_of_restart", starts["restart after kill -9"]["confirms_s"], "at most 10"
+    if starts := found.get("restart"):
+        ratio = starts["restart after kill -9"]["confirms_s"] / starts["bare scan"]["confirms_s"]
+        yield "time_of_restart_against_bare_scan", ratio, "at most 2.5"
 
 
 def _show(found: dict[str, Any]) -> None:
@@ -98,6 +112,8 @@ def _show(found: dict[str, Any]) -> None:
         print(f"\n| {_HEADS[part]} |\n|---|{'--:|' * _HEADS[part].count('|')}")
         for name, figures in rows.items():
             print(f"| {name} | {' | '.join(f'{value:.1f}' for value in figures.values())} |")
+        if part in found["peers"]:
+            print(f"\npeer: {found['peers'][part]}")
     print("\n| result | | target |\n|---|--:|---|")
     for name, value, target in _results(found):
         print(f"| {name.replace('_', ' ')} | {value:.2f} | {target} |")

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from statistics import median
 from typing import Final
 
 import psutil
 
+from bench.backrest import Figures
 from bench.child import peak_mb
 from bench.rig import Rig, cpu_of
 from threefold.assembly.bootstrap.components import open_parts
@@ -22,6 +24,10 @@ _FILES_PER_FOLDER: Final = 250
 _SIZE_SPREAD: Final = 1.5  # sigma of the log-normal distribution: the median size is a third of the mean
 _POLL_S: Final = 0.25
 _MAX_WAIT_S: Final = 3600.0
+
+
+def medians(runs: Sequence[Figures]) -> Figures:
+    return {key: median(each[key] for each in runs) for key in runs[0]}
 
 
 class Agent:
@@ -71,7 +77,9 @@ class Agent:
             self._rig.require("ANY 1 (threefold)")
 
     def until_confirming(self) -> None:
-        self._rig.until(lambda: self._replication("flush_lsn IS NOT NULL"), "the agent confirms", _MAX_WAIT_S)
+        query = _replication_query("flush_lsn IS NOT NULL").encode()
+        with self._rig.connect() as database:  # a connection for each attempt would take processor time from the agent
+            self._rig.until(lambda: bool(database.execute(query).fetchall()), "the agent confirms", _MAX_WAIT_S)
 
     def until_stored(self) -> None:
         """Wait until the agent's beacon shows that nothing is pending."""
@@ -90,8 +98,7 @@ class Agent:
         raise RuntimeError(f"the agent ended: {(self._rig.base / 'files.log').read_text()[-2000:]}")
 
     def _replication(self, condition: str) -> bool:
-        query = f"SELECT 1 FROM pg_stat_replication WHERE application_name = '{_STANDBY}' AND {condition}"
-        return bool(self._rig.sql(query))
+        return bool(self._rig.sql(_replication_query(condition)))
 
     def peak_mb(self) -> float:
         return peak_mb(self._rig.processes["files"].pid)
@@ -101,3 +108,7 @@ class Agent:
         process = psutil.Process(self._rig.processes["files"].pid)
         times = process.cpu_times()
         return cpu_of(process) + float(times.children_user + times.children_system)
+
+
+def _replication_query(condition: str) -> str:
+    return f"SELECT 1 FROM pg_stat_replication WHERE application_name = '{_STANDBY}' AND {condition}"

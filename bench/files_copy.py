@@ -1,35 +1,52 @@
-"""The first copy and the restore of a folder compared with restic, and the agent's restart with many files.
+"""The first copy and the restore of a folder, compared with restic.
 
-Threefold writes to three storage servers, and restic with its default settings to one of them. The variants alternate
-and start with empty stores; files and packs are read from the disk. Each time includes the start of the program, and a
-restore ends when its files are on the disk. `restic init` is not counted. The memory is that of the main process.
+Threefold writes to three storage servers, and restic to one of them. The variants alternate, and files and packs are
+read from the disk. Each time includes the start of the program, and a restore ends when its files are on the disk.
+`restic init` is not counted. The memory is that of the main process.
 """
 
 from __future__ import annotations
 
 import os
-import shutil
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from statistics import median
+from typing import Final
 
+import pytest
+from tests.support import conda
+
+from bench import files_seed
 from bench.backrest import Figures
 from bench.child import run
-from bench.files_agent import SET, Agent
-from bench.files_bounds import bare_restore, bare_scan
+from bench.files_agent import SET, Agent, medians
+from bench.files_bounds import bare_restore
 from bench.machine import drop_page_cache
 from bench.rig import STORES, Rig
 from threefold.kernel.errors import NotFound
 from threefold.setup.create import BUCKET
 
-_BYTES_OF_SMALL_FILE = 200
+_RESTIC_PACKAGE: Final = "restic=0.18.1"
+_CONNECTIONS: Final = ("--option", "s3.connections=8")  # as many as a restore of Threefold uses; restic's default is 5
+_RESTORE_OPTIONS: Final = (*_CONNECTIONS, "--no-lock")
+# Where only the restore is measured. Random content does not shrink, and restic restores it faster without zstd.
+_PREPARING_OPTIONS: Final = ("--compression", "off", "--no-extra-verify")
+
+
+def peer(*, only_restore: bool) -> str:
+    """Describe restic's version, settings and store. Raises NotFound if restic cannot be installed."""
+    version = " ".join(run([_program(), "version"]).out.split()[:2])
+    backup = " ".join((*_CONNECTIONS, *(_PREPARING_OPTIONS if only_restore else ())))
+    return (
+        f"{version}; backup {backup}; restore {' '.join(_RESTORE_OPTIONS)}, with the cache of its backup; "
+        "its store is one of the three `threefold storage serve` on this machine that Threefold uses, by S3 without TLS"
+    )
 
 
 def compare(folder: Path | None, files: int, megabytes: float, rounds: int) -> dict[str, Figures]:
     """Medians by variant. Raises NotFound if restic is missing."""
-    _require_restic()
     runs: dict[str, list[Figures]] = {"restic": [], "ours": []}
     with Rig(folder) as rig:
         agent = Agent(rig)
@@ -40,33 +57,33 @@ def compare(folder: Path | None, files: int, megabytes: float, rounds: int) -> d
                 os.sync()
                 drop_page_cache(agent.folder)
                 runs[name].append(measure(rig, agent))
-    return {name: _medians(of) for name, of in runs.items()}
+    return {name: medians(of) for name, of in runs.items()}
 
 
 def restores(folder: Path | None, files: int, megabytes: float, rounds: int) -> dict[str, Figures]:
     """Measure only restores, from first copies that are made once and at the same time. Raises as `compare` does."""
-    _require_restic()
     runs: dict[str, list[Figures]] = {"restic": [], "ours": []}
     with Rig(folder) as rig:
         agent, environment = Agent(rig), _restic_environment(rig)
+        with rig.ours():
+            files_seed.begin_set(agent)
         agent.fill(files, megabytes * 1e6)
-        with rig.ours(), agent.running():
-            _restic_backup(agent, environment)
-            agent.until_stored()
+        with ThreadPoolExecutor() as thread:
+            backup = thread.submit(_restic_backup, agent, environment, *_PREPARING_OPTIONS)
+            files_seed.store_folder(rig, agent)
+            backup.result()
         for _ in range(rounds):
             runs["restic"].append(_restic_restore(rig, agent, environment))
             runs["ours"].append(_our_restore(rig, agent))
         bare = dict.fromkeys(runs["ours"][0], 0.0) | {"restore_s": bare_restore(agent.folder, rig.base / "bare")}
-    return {name: _medians(of) for name, of in runs.items()} | {"bare writes": bare}
+    return {name: medians(of) for name, of in runs.items()} | {"bare writes": bare}
 
 
-def _require_restic() -> None:
-    if shutil.which("restic") is None:
-        raise NotFound("restic is not installed", hint="on Debian and Ubuntu: apt-get install restic")
-
-
-def _medians(runs: Sequence[Figures]) -> Figures:
-    return {key: median(each[key] for each in runs) for key in runs[0]}
+def _program() -> str:
+    try:
+        return str(conda.installed(_RESTIC_PACKAGE) / "restic")
+    except pytest.skip.Exception as error:
+        raise NotFound(f"restic is not installed: {error}", hint="micromamba installs it from conda-forge") from None
 
 
 def _ours(rig: Rig, agent: Agent) -> Figures:
@@ -101,15 +118,16 @@ def _restic_environment(rig: Rig) -> dict[str, str]:
     }
 
 
-def _restic_backup(agent: Agent, environment: Mapping[str, str]) -> Figures:
-    run(["restic", "init"], environment=environment)
-    ran = run(["restic", "backup", "--quiet", str(agent.folder)], environment=environment)
+def _restic_backup(agent: Agent, environment: Mapping[str, str], *options: str) -> Figures:
+    run([_program(), "init"], environment=environment)
+    ran = run([_program(), "backup", "--quiet", *_CONNECTIONS, *options, str(agent.folder)], environment=environment)
     return {"copy_s": ran.seconds, "copy_cpu_s": ran.cpu_s, "copy_mb": ran.peak_mb}
 
 
 def _restic_restore(rig: Rig, agent: Agent, environment: Mapping[str, str]) -> Figures:
     into = Path(tempfile.mkdtemp(dir=rig.base))
-    return _restore(rig, ["restic", "restore", "latest", "--target", str(into)], environment, into, agent.folder)
+    command = [_program(), "restore", "latest", "--quiet", *_RESTORE_OPTIONS, "--target", str(into)]
+    return _restore(rig, command, environment, into, agent.folder)
 
 
 def _restore(rig: Rig, command: Sequence[str], environment: Mapping[str, str], into: Path, original: Path) -> Figures:
@@ -129,27 +147,3 @@ def _restore(rig: Rig, command: Sequence[str], environment: Mapping[str, str], i
 
 def _sizes(folder: Path) -> dict[str, int]:
     return {name: Path(parent, name).stat().st_size for parent, _, names in os.walk(folder) for name in names}
-
-
-def restarts(folder: Path | None, files: int, rounds: int) -> dict[str, Figures]:
-    """Measure the first start, ``rounds`` restarts, and a bare scan.
-
-    The figures are the seconds until the agent confirms and until all is stored, its processor time and its memory.
-    """
-    with Rig(folder) as rig:
-        agent = Agent(rig)
-        agent.fill(files, files * _BYTES_OF_SMALL_FILE)
-        with rig.ours():
-            first, again = _start(agent), [_start(agent) for _ in range(rounds)]
-        bare = dict.fromkeys(first, 0.0) | {"confirms_s": bare_scan(agent.folder)}
-    return {"first start": first, "restart after kill -9": _medians(again), "bare scan": bare}
-
-
-def _start(agent: Agent) -> Figures:
-    began = time.monotonic()
-    with agent.running():
-        agent.until_confirming()
-        confirms_s = time.monotonic() - began
-        agent.until_stored()
-        stored_s = time.monotonic() - began
-        return {"confirms_s": confirms_s, "stored_s": stored_s, "cpu_s": agent.cpu_s(), "peak_mb": agent.peak_mb()}
