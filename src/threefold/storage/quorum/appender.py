@@ -83,18 +83,19 @@ class Appender:
         self.gather_until = -inf  # until this time, a small amount of offered WAL waits for more
         self.wal_bytes = self.entry_bytes = 0  # the WAL in all entries of this epoch, and their stored size
         self._unsettled: deque[QueuedObject] = deque()
-        own_terms = {store: (terms or {}).get(store, StoreTerms()) for store in scope.stores}
+        terms = terms or {}
+        own_terms = {store: terms.get(store, StoreTerms()) for store in scope.stores}
         self.dispatcher = Dispatcher(own_terms, self._unsettled, limits)
-        self.queues, self.line, self.third = self.dispatcher.queues, self.dispatcher.line, self.dispatcher.third
+        self.queues = self.dispatcher.queues
+        self.line = self.dispatcher.line
+        self.third = self.dispatcher.third
         self._limits = limits
         self._unsettled_bytes = 0
         self._unfiled: list[QueuedObject] = []  # settled entries that the bundler and the segment builder lack
         self._builder = SegmentBuilder(begin, scope.segment_bytes, limits.large_bytes)
         self._bundler = bundles.Bundler(scope.bundle_slots)
         self._bundles: list[bundles.Bundle] = []
-        self._segment: tuple[QueuedObject, WholeSegment] | None = (
-            None  # the segment that is being written to two stores
-        )
+        self._segment: tuple[QueuedObject, WholeSegment] | None = None  # the one that is being written to two stores
         self.settled = first.header.end  # the WAL up to this LSN is on two stores, and may be confirmed
         self.fenced = ""  # the reason, once another writer has ended this epoch
         self.blocked = ""  # the reason, once an entry can never settle in this epoch
@@ -140,7 +141,8 @@ class Appender:
 
     def offer_bundle(self, bundle: bundles.Bundle | None) -> None:
         """Queue the last bundle of an earlier epoch, which that epoch's leader could not write. Ignore None."""
-        self._bundles += [bundle] if bundle else []
+        if bundle:
+            self._bundles.append(bundle)
 
     @property
     def received(self) -> Lsn:
@@ -180,7 +182,10 @@ class Appender:
     def drop(self, store: str) -> None:
         """Stop writing to a store that has lost its data, and stop counting its copies, for the rest of this epoch."""
         self.dispatcher.drop(store)
-        for item in (*self._unsettled, *([self._segment[0]] if self._segment is not None else [])):
+        items = list(self._unsettled)
+        if self._segment is not None:
+            items.append(self._segment[0])
+        for item in items:
             item.on.discard(store)
             item.foreign.discard(store)
             self._check_blocked(item)
@@ -198,7 +203,9 @@ class Appender:
         sends = self._next_segment() if self._builder.whole else []
         dispatcher.segments_overdue = len(self._builder.whole) >= self._limits.segments_postponed
         entries = self._cut_entries(now) if self._buffer.size else ()
-        self.line.note_load(self._unsettled_bytes, 0 if self._is_gathering(now) else self._buffer.size)
+        # Gathered WAL waits on purpose, so it is no sign of a slow line.
+        waiting_bytes = 0 if self._is_gathering(now) else self._buffer.size
+        self.line.note_load(self._unsettled_bytes, waiting_bytes)
         dispatcher.review(now)
         for entry in entries:
             dispatcher.add(entry)
@@ -237,7 +244,7 @@ class Appender:
             self.dispatcher.add(item)
             return
         queue = self.queues.get(store)
-        if queue is None or self.fenced or self.blocked:
+        if queue is None or self.fenced or self.blocked:  # a store has no queue after `drop`
             return
         queue.count(item, -1)
         if was_read and isinstance(answer, bytes):
@@ -248,18 +255,23 @@ class Appender:
             self._stored(store, queue, item)
             self.dispatcher.created(store, item, now - sent_at, now)
         elif answer is CreateResult.EXISTS:
+            # Only the bytes show whether this is our earlier attempt, or the seal of a new leader.
             self.third.end()
             queue.put_back(item, read=True)
         else:
             # Unknown, or absent when read back: the create has not taken effect yet.
-            queue.reason = answer.reason if isinstance(answer, Unknown) else ""
-            queue.failures += 1
-            self.third.end()
-            if now >= queue.retry_at:  # requests that were in flight together fail together, and count as one failure
-                pause = self._limits.retry_first * 2 ** min(queue.pauses, 16)
-                queue.pauses += 1
-                queue.retry_at = now + min(pause, self._limits.retry_max)
+            self._back_off(queue, answer, now)
             queue.put_back(item, read=was_read and answer is not ABSENT)
+
+    def _back_off(self, queue: SendQueue, answer: Answer, now: float) -> None:
+        """Record a failed request, and pause the store's queue. Each pause in a row is twice as long, up to a limit."""
+        queue.reason = answer.reason if isinstance(answer, Unknown) else ""
+        queue.failures += 1
+        self.third.end()
+        if now >= queue.retry_at:  # requests that were in flight together fail together, and count as one failure
+            pause = self._limits.retry_first * 2 ** min(queue.pauses, 16)
+            queue.pauses += 1
+            queue.retry_at = now + min(pause, self._limits.retry_max)
 
     def _compare(self, store: str, queue: SendQueue, item: QueuedObject, found: bytes) -> None:
         """Count the object ``found`` on a store as a copy of ``item`` if it is ours, and fence the appender if not.
@@ -268,55 +280,73 @@ class Appender:
         to no later epoch. A damaged object neither counts nor fences, and one with an unknown master key fences only
         when two stores have it.
         """
-        ours = found == item.body
-        if not ours:
-            try:
-                other = self._scope.codec.open(found)
-            except UnknownMasterKey as foreign:
-                # On two stores: a leader with a newer master key has taken over. On one store: treated as damaged,
-                # because a single store may be wrong.
-                item.foreign.add(store)
-                if len(item.foreign) >= QUORUM:
-                    self.fenced = f"the log continues with master key {foreign.key_id}, which this server does not have"
-                    return
-                queue.reason, queue.missing = f"{item.key}: {foreign}", queue.missing + 1
-                self._check_blocked(item)
-                return
-            except Damaged as damage:
-                # A damaged copy of our own object, or damage in transit. Another writer's object would decode.
-                queue.reason = f"{item.key}: {damage}"
-                item.damaged_reads[store] = item.damaged_reads.get(store, 0) + 1
-                if item.damaged_reads[store] < MAX_DAMAGED_READS:
-                    queue.put_back(item, read=True)
-                else:
-                    queue.missing += 1
-                    self._check_blocked(item)
-                return
-            same = item.segment and other.payload == self._scope.codec.open(item.body).payload
-            ours = same and other.header.epoch <= self._epoch
+        if found == item.body:
+            self._stored(store, queue, item)
+            return
+        try:
+            other = self._scope.codec.open(found)
+        except UnknownMasterKey as foreign:
+            self._note_foreign_copy(store, queue, item, foreign)
+            return
+        except Damaged as damage:
+            # A damaged copy of our own object, or damage in transit. Another writer's object would decode.
+            self._note_damaged_read(store, queue, item, damage)
+            return
+        # A segment's header names its writer, so the same WAL from two leaders has different bytes.
+        same = item.segment and other.payload == self._scope.codec.open(item.body).payload
+        ours = same and other.header.epoch <= self._epoch
         if ours:
             self._stored(store, queue, item)
         else:
             self.fenced = f"{item.key} on {store} was written by another DRaaS server"
 
+    def _note_foreign_copy(self, store: str, queue: SendQueue, item: QueuedObject, foreign: UnknownMasterKey) -> None:
+        """Record that a store has an object of an unknown master key in the place of ``item``.
+
+        On two stores, it means that a leader with a newer master key has taken over, and the appender is fenced. On one
+        store, it is treated as damaged, because a single store may be wrong.
+        """
+        item.foreign.add(store)
+        if len(item.foreign) >= QUORUM:
+            self.fenced = f"the log continues with master key {foreign.key_id}, which this server does not have"
+            return
+        queue.reason = f"{item.key}: {foreign}"
+        queue.missing += 1
+        self._check_blocked(item)
+
+    def _note_damaged_read(self, store: str, queue: SendQueue, item: QueuedObject, damage: Damaged) -> None:
+        """Read a damaged copy again, because the damage may be in transit. If it stays, give up this store's copy."""
+        queue.reason = f"{item.key}: {damage}"
+        item.damaged_reads[store] = item.damaged_reads.get(store, 0) + 1
+        if item.damaged_reads[store] < MAX_DAMAGED_READS:
+            queue.put_back(item, read=True)
+        else:
+            queue.missing += 1
+            self._check_blocked(item)
+
     def _check_blocked(self, item: QueuedObject) -> None:
         """Set `blocked` if fewer than two stores are left that can hold this entry."""
         unusable = [store for store in self.queues if item.is_unusable_on(store)]
-        if unusable and item.digest and not item.is_settled and len(self.queues) - len(unusable) < QUORUM:
+        is_unsettled_entry = bool(item.digest) and not item.is_settled  # only an entry has a digest
+        usable_stores = len(self.queues) - len(unusable)
+        if unusable and is_unsettled_entry and usable_stores < QUORUM:
             self.blocked = f"{item.key} cannot be read back from {' and '.join(unusable)}"
 
     def _stored(self, store: str, queue: SendQueue, item: QueuedObject) -> None:
         """Record that a store has ``item``, and advance `settled` and `covered` as far as the copies allow."""
         queue.failures = queue.pauses = 0
-        queue.retry_at, queue.reason = 0.0, ""
+        queue.retry_at = 0.0
+        queue.reason = ""
         item.on.add(store)
+        # Only the oldest entry can advance `settled`: the log ends at the first slot that a take-over seals.
         while self._unsettled and self._unsettled[0].is_settled:
             entry = self._unsettled.popleft()
             self.settled = entry.end
             self._unsettled_bytes -= len(entry.body)
             self._unfiled.append(entry)
         if self._segment is not None and self._segment[0].is_settled:
-            self.covered = (self._segment[1].next_epoch, self._segment[1].next_slot)
+            _, whole = self._segment
+            self.covered = (whole.next_epoch, whole.next_slot)
             self._segment = None
 
     def _file_settled(self, now: float) -> None:
@@ -329,7 +359,8 @@ class Appender:
         for entry in self._unfiled:
             self.line.settled(entry.ahead_bytes, now - entry.cut_at, now)
             self.dispatcher.settled(entry, now)
-            part, entry.part = entry.part, None
+            part = entry.part
+            entry.part = None
             if part is not None:
                 self._builder.feed(part)
                 bundle = self._bundler.feed(part.slot, entry.body)
@@ -348,18 +379,26 @@ class Appender:
 
     def _cut_entries(self, now: float) -> list[QueuedObject]:
         """Turn buffered WAL into entries, as far as the window, the line and the limits on memory allow."""
-        limits, line, dispatcher = self._limits, self.line, self.dispatcher
-        max_segments = limits.segments_waiting + (limits.segments_postponed if line.is_narrow else 0)
+        limits = self._limits
+        line = self.line
+        dispatcher = self.dispatcher
+        max_segments = limits.segments_waiting
+        if line.is_narrow:  # a slow line postpones segments in favour of entries
+            max_segments += limits.segments_postponed
         if self._is_gathering(now) or len(self._builder.whole) >= max_segments:
             return []
-        # Overdue segments must get through faster than new ones fill.
-        window = 1 if dispatcher.segments_overdue and dispatcher.is_catching_up else dispatcher.window
+        window = dispatcher.window
+        if dispatcher.segments_overdue and dispatcher.is_catching_up:
+            window = 1  # overdue segments must get through faster than new ones fill
         entries = []
         while self._buffer.size and len(self._unsettled) < window and self._unsettled_bytes < line.budget:
-            item = self._entry(*self._next_payload(), now)
+            payload, frame = self._next_payload()
+            item = self._entry(payload, frame, now)
             self.wal_bytes += item.end - self._cut
             self.entry_bytes += len(item.body)
-            self._slot, self._link, self._cut = self._slot + 1, item.digest, item.end
+            self._slot += 1
+            self._link = item.digest
+            self._cut = item.end
             self._unsettled.append(item)
             self._unsettled_bytes += len(item.body)
             item.ahead_bytes = self._unsettled_bytes
@@ -369,8 +408,8 @@ class Appender:
     def _next_payload(self) -> tuple[bytes, bytes]:
         """Take the WAL for the next entry out of the buffer, and return it with its zstd frame."""
         # An entry never crosses a segment boundary, so that a segment covers whole slots.
-        room = min(self._scope.segment_bytes - self._cut % self._scope.segment_bytes, self._limits.entry_bytes)
-        payload = self._buffer.take(room)
+        left_in_segment = self._scope.segment_bytes - self._cut % self._scope.segment_bytes
+        payload = self._buffer.take(min(left_in_segment, self._limits.entry_bytes))
         if len(payload) < self._limits.compress_bytes:
             return payload, raw_frame(payload)
         frame = self._scope.codec.compress(payload)
@@ -383,7 +422,8 @@ class Appender:
 
     def _entry(self, payload: bytes, frame: bytes, now: float) -> QueuedObject:
         """Encode ``payload`` as the entry for the next slot, linked to the previous entry."""
-        slot, start = self._slot, self._cut
+        slot = self._slot
+        start = self._cut
         end = Lsn(start + len(payload))
         body = self._scope.codec.encode_entry(self._first, slot, start, end, self._link, frame)
         part = SettledWal(self._first.timeline, start, payload, self._epoch, slot, frame)
@@ -423,8 +463,7 @@ class Appender:
             key = object_keys.short_bundle_key(self._epoch, slots)
             item = QueuedObject(key, b"", self.settled, None, only_for=bundle.store)
             header = bundles.header(self._scope, self._epoch, slots.start)
-            sends.append(
-                self.dispatcher.encode(item, header, (bundles.joined([each.body for each in bundle.entries]),))
-            )
+            payload = bundles.joined([each.body for each in bundle.entries])
+            sends.append(self.dispatcher.encode(item, header, (payload,)))
         self.dispatcher.bundler.closed.clear()
         return sends

@@ -80,8 +80,9 @@ class SegmentBuilder:
 
         Raises ValueError if the WAL would leave a gap.
         """
-        self._timeline, data = settled.timeline, settled.data
-        skip = self._start + self._size - settled.start
+        self._timeline = settled.timeline
+        data = settled.data
+        skip = self._start + self._size - settled.start  # the bytes that were added before
         room = self._segment_bytes - self._start % self._segment_bytes - self._size
         if skip == 0 and len(data) <= room and len(data) < self._large_bytes:  # the usual case, in fewer steps
             self._small += data
@@ -102,9 +103,11 @@ class SegmentBuilder:
                 self._small += part
             else:
                 self._gather_small()
-                compressed = settled.compressed if len(part) == len(data) else None
-                # A copy, because the result of zstandard keeps its whole, larger output buffer allocated.
-                self._parts.append(part if compressed is None else Frame(bytes(memoryview(compressed))))
+                if settled.compressed is not None and len(part) == len(data):  # the frame holds all of `data`
+                    # A copy, because the result of zstandard keeps its whole, larger output buffer allocated.
+                    self._parts.append(Frame(bytes(memoryview(settled.compressed))))
+                else:
+                    self._parts.append(part)
 
     def _gather_small(self) -> None:
         """Join the small pieces of WAL that were collected last into one part of the current segment."""
@@ -118,7 +121,8 @@ class SegmentBuilder:
         self._gather_small()
         self.whole.append(WholeSegment(self._timeline, self._start, self.end, tuple(self._parts), epoch, slot))
         self._start = self.end
-        self._parts, self._size = [], 0
+        self._parts = []
+        self._size = 0
 
 
 def effective_wal(recent: Sequence[LogObject]) -> list[SettledWal]:

@@ -47,12 +47,14 @@ class BundledSlots:
         views = [by_slot.get(slot) or SlotView(epoch, slot) for slot in slots]
         for view in views:
             if (entry := self._entries.get((epoch, view.slot))) is not None:
-                view.entry, view.is_bundled = entry, True
+                view.entry = entry
+                view.is_bundled = True
         return views
 
     def _list(self, scope: Scope, epoch: int, first: int) -> Procedure[None]:
         """Find the short bundles of an epoch from the slot ``first`` on. A store that is read alone has to answer."""
-        self._listed_epoch, self._unread = epoch, []
+        self._listed_epoch = epoch
+        self._unread = []
         after = dict.fromkeys(scope.stores, object_keys.short_bundles_from(epoch, first))
         while after:
             requests = tuple(List(store, object_keys.bundle_prefix(epoch), key) for store, key in after.items())
@@ -72,7 +74,8 @@ class BundledSlots:
         """Remember the short bundles in a page of a store's listing."""
         for each in page.objects:
             if (bundle := object_keys.short_bundle_of(each.key)) is not None:
-                self._unread.append((bundle[1], Read(store, each.key)))
+                _, held = bundle
+                self._unread.append((held, Read(store, each.key)))
 
     def _read_bundles(self, scope: Scope, slots: Sequence[int]) -> Procedure[None]:
         """Read the listed bundles that begin before the end of ``slots``, and keep their entries."""
@@ -85,7 +88,8 @@ class BundledSlots:
                 self._entries.update((entry.position, entry) for entry in entries)
             if scope.decisive >= QUORUM and all(isinstance(each, Unknown) for each in answers.values()):
                 self._unread = []  # a store that has stopped answering must not delay each further read
-            if due := [each for place, each in enumerate(due) if _must_be_repeated(scope, answers.get(place))]:
+            due = [each for place, each in enumerate(due) if _must_be_repeated(scope, answers.get(place))]
+            if due:
                 yield Pause(RETRY_PAUSE_S)
 
 

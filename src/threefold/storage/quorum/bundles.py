@@ -64,7 +64,8 @@ class Bundler:
         number = slot // self._bundle_slots
         whole = len(self._bodies) == len(slots_of(number, self._bundle_slots))
         payload = joined(self._bodies) if whole else b""
-        self._bodies, self._bytes = [], 0
+        self._bodies = []
+        self._bytes = 0
         return (number, payload) if whole else None
 
 
@@ -80,7 +81,8 @@ def last_bundle(settled: Sequence[LogObject], bundle_slots: int) -> Bundle | Non
         return None
     epoch, last = entries[-1].position
     slots = slots_of(last // bundle_slots, bundle_slots)
-    entries = entries[slots.start - last - 1 :]
+    count = last + 1 - slots.start
+    entries = entries[-count:]
     if last == slots[-1] or entries[0].position != (epoch, slots.start):
         return None
     bodies = [each.body for each in entries]
@@ -122,13 +124,17 @@ def read_bundles(scope: Scope, epoch: int, numbers: Sequence[int]) -> Procedure[
         for place in answers.keys() - judged:  # called after each answer: decode each bundle only once
             judged.add(place)
             number = numbers[place // width]
-            absent[number] += answers[place] is ABSENT
+            if answers[place] is ABSENT:
+                absent[number] += 1
+            if number in found:
+                continue
             slots = slots_of(number, scope.bundle_slots)
-            if number not in found and (entries := entries_in(scope, epoch, number, slots, answers[place])):
+            if entries := entries_in(scope, epoch, number, slots, answers[place]):
                 found[number] = entries
         return all(number in found or absent[number] >= scope.decisive for number in numbers)
 
-    decided((yield FanOut(requests, decided)))
+    answers: Answers = yield FanOut(requests, decided)
+    decided(answers)  # the last answers may not have been decoded yet
     return found
 
 
@@ -145,15 +151,15 @@ def entries_in(scope: Scope, epoch: int, number: int, slots: range, answer: Answ
     except Damaged:
         return []
     positions = [(epoch, slot) for slot in slots[: len(entries)]]
-    valid = [each.position for each in entries] == positions and all(
-        each.header.kind is ObjectKind.ENTRY for each in entries
-    )
-    return entries if valid else []
+    are_in_place = [each.position for each in entries] == positions
+    are_entries = all(each.header.kind is ObjectKind.ENTRY for each in entries)
+    return entries if are_in_place and are_entries else []
 
 
 def _split(payload: bytes) -> list[bytes]:
     """Split the payload of a bundle into the stored bytes of its entries. Raises Damaged."""
-    bodies, place = [], 0
+    bodies = []
+    place = 0
     while place < len(payload):
         if len(payload) - place < _LENGTH.size:
             raise Damaged("a bundle ends within a length")

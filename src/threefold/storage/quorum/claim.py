@@ -31,26 +31,35 @@ def claim(scope: Scope, purpose: str = "") -> Procedure[int]:
     ``purpose`` is stored in the claim: `CATCH_UP` tells the leader that it is not being replaced. `SUCCESSION`
     tells later epochs that this one may replace production. The safety of the log does not depend on the purpose.
     """
-    body = json.dumps({"writer": scope.writer} | ({"purpose": purpose} if purpose else {})).encode()
+    fields = {"writer": scope.writer}
+    if purpose:
+        fields["purpose"] = purpose
+    body = json.dumps(fields).encode()
     beaten: set[int] = set()  # numbers to give up: another writer's claim is on a store
     while True:
         highest = yield from highest_claim(scope, copies=QUORUM)
         number = max([highest, *beaten]) + 1
-        answers: Answers = yield FanOut(
-            tuple(Create(store, object_keys.epoch_key(number), body) for store in scope.stores), _created_on_quorum
-        )
-        mine = sum(answer is CreateResult.CREATED for answer in answers.values())
-        held = mine
-        doubtful = [s for place, s in enumerate(scope.stores) if answers.get(place) is not CreateResult.CREATED]
-        if mine < QUORUM:
-            answers = yield FanOut(tuple(Read(store, object_keys.epoch_key(number)) for store in doubtful))
-            mine += sum(answer == body for answer in answers.values())
-            held += sum(isinstance(answer, bytes) for answer in answers.values())
+        mine, held = yield from _create_claim(scope, number, body)
         if mine >= QUORUM:
             return number
-        if held >= QUORUM:
+        if held >= QUORUM:  # with fewer, moving on would skip the number
             beaten.add(number)
         yield Pause(_RETRY_PAUSE_S)
+
+
+def _create_claim(scope: Scope, number: int, body: bytes) -> Procedure[tuple[int, int]]:
+    """Try to create the claim of an epoch. Return how many stores are known to hold ours, and how many hold any."""
+    key = object_keys.epoch_key(number)
+    answers: Answers = yield FanOut(tuple(Create(store, key, body) for store in scope.stores), _created_on_quorum)
+    created = sum(answer is CreateResult.CREATED for answer in answers.values())
+    if created >= QUORUM:
+        return created, created
+    # A create may have taken effect although its answer was lost. The writer's id in the body shows whose it is.
+    doubtful = [store for place, store in enumerate(scope.stores) if answers.get(place) is not CreateResult.CREATED]
+    answers = yield FanOut(tuple(Read(store, key) for store in doubtful))
+    mine = created + sum(answer == body for answer in answers.values())
+    held = created + sum(isinstance(answer, bytes) for answer in answers.values())
+    return mine, held
 
 
 def highest_claim(scope: Scope, *, copies: int) -> Procedure[int]:

@@ -123,7 +123,8 @@ class Dispatcher:
 
     def review(self, now: float) -> None:
         """Choose the resting store anew. If it changes, the former one gets the unsettled entries that it lacks."""
-        resting, before = self.resting, self.resting.store
+        resting = self.resting
+        before = self.resting.store
         self.is_catching_up = self.line.is_backed_up and self.line.is_narrow
         if len(self.queues) < STORES or not (before or resting.candidates or self.is_catching_up):
             return
@@ -144,7 +145,8 @@ class Dispatcher:
 
     def _late_at(self) -> float:
         """Return when the oldest entry that the resting store lacks is late."""
-        entry, line = self._held[0], self.line
+        entry = self._held[0]
+        line = self.line
         if self.is_catching_up:
             patience_s = line.silence_s
             if line.rate == inf and entry.first_copy_s:  # the line may well be fast: the other store shows that
@@ -179,7 +181,8 @@ class Dispatcher:
             if queue.retry_at > self._now and queue.waiting_bytes:
                 first = min(first, queue.retry_at)
             elif queue.waiting and self._may_send_entry(queue, self.window):
-                first = min(first, self._batch_at(queue) if store == self.third.store else queue.retry_at)
+                due_at = self._batch_at(queue) if store == self.third.store else queue.retry_at
+                first = min(first, due_at)
         return first
 
     def encode(self, item: QueuedObject, header: Header, parts: tuple[bytes | Frame, ...]) -> Send:
@@ -238,7 +241,9 @@ class Dispatcher:
     def _batch_at(self, queue: SendQueue) -> float:
         """Return when the third store's batch has to be sent: when it is due, or as soon as an entry settles late."""
         at = self.third.due_at(len(queue.waiting), queue.waiting_bytes, queue.waiting[0][0].cut_at)
-        return min(at, self.third.late_at(self._unsettled[0].cut_at) if self._unsettled else inf)
+        if not self._unsettled:
+            return at
+        return min(at, self.third.late_at(self._unsettled[0].cut_at))
 
     def _send(self, store: str, queue: SendQueue, item: QueuedObject, read: bool) -> Send:
         """Record an object as in flight to a store, and return its request: a create, or with ``read`` a read-back."""

@@ -142,20 +142,20 @@ class Driver:
                     if isinstance(step, Pause):
                         await self._clock.sleep(step.seconds * (0.5 + self._clock.random()))
                         step = procedure.send(None)
-                    else:
-                        new_keys = {request.key for request in step.requests if isinstance(request, Read)} - read
-                        if timeout_s is not None and new_keys:
-                            limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
-                        read |= new_keys
-                        copies = CopyReads(len(self._stores), partial(self._one_suffices, new_keys))
-                        with closing(copies), paused_by_transfers(limit):
-                            answers = await self._fan_out(step, errors, copies)
-                        if heard is not None:
-                            heard |= _answering(step, answers)
-                        if FORMAT in read:
-                            empty |= _lacks_format(step, answers)
-                        step = procedure.send(answers)
-                        del answers  # up to three copies of each entry, which the next step does not need
+                        continue
+                    new_keys = {request.key for request in step.requests if isinstance(request, Read)} - read
+                    if timeout_s is not None and new_keys:
+                        limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
+                    read |= new_keys
+                    copies = CopyReads(len(self._stores), partial(self._one_suffices, new_keys))
+                    with closing(copies), paused_by_transfers(limit):
+                        answers = await self._fan_out(step, errors, copies)
+                    if heard is not None:
+                        heard |= _answering(step, answers)
+                    if FORMAT in read:
+                        empty |= _lacks_format(step, answers)
+                    step = procedure.send(answers)
+                    del answers  # up to three copies of each entry, which the next step does not need
         except StopIteration as done:
             result: T = done.value
             return result
@@ -210,18 +210,22 @@ class Driver:
                 arrived.clear()
                 while completed:
                     task = completed.popleft()
-                    answer = answers[tasks[task]] = task.result()
-                    store = fan_out.requests[tasks[task]].store
-                    if isinstance(answer, Unknown):
-                        errors[store] = answer.reason
-                    else:
-                        errors.pop(store, None)
-                        self._hanging.discard(store)
+                    place = tasks[task]
+                    answers[place] = task.result()
+                    self._note_answer(fan_out.requests[place].store, answers[place], errors)
         finally:
             for task, place in tasks.items():
                 if not task.done():
                     self._abandon(task, fan_out.requests[place], is_line_full=copies.has_withdrawn)
         return answers
+
+    def _note_answer(self, store: str, answer: Answer, errors: dict[str, str]) -> None:
+        """Keep a store's error for the message of a timeout. A definite answer shows that the store works again."""
+        if isinstance(answer, Unknown):
+            errors[store] = answer.reason
+        else:
+            errors.pop(store, None)
+            self._hanging.discard(store)
 
     def _is_hanging(self, store: str) -> bool:
         """Decide whether a store has stopped answering, so that no grace period should be spent on it."""
@@ -248,5 +252,6 @@ class Driver:
             reads = self._abandoned_reads.setdefault(request.store, {})
             reads[task] = None
             task.add_done_callback(lambda done: reads.pop(done, None))
-            for oldest in list(reads)[: max(len(reads) - self._max_abandoned, 0)]:
+            surplus = max(len(reads) - self._max_abandoned, 0)
+            for oldest in list(reads)[:surplus]:
                 oldest.cancel()

@@ -49,9 +49,13 @@ class SettledEntries:
         The entries are consecutive. The result is empty if ``slot`` itself is not cached.
         """
         entries = self._by_epoch.get(epoch)
-        if not entries or slot < (first := entries[0].header.slot):
+        if not entries:
             return ()
-        return entries[slot - first : None if last is None else max(last + 1 - first, 0)]
+        first = entries[0].header.slot
+        if slot < first:
+            return ()
+        stop = len(entries) if last is None else max(last + 1 - first, 0)
+        return entries[slot - first : stop]
 
 
 class EntryCache:
@@ -74,7 +78,9 @@ class EntryCache:
         """
         self.expire(now)
         if incarnations != self._incarnations:
-            self._entries, self._incarnations, self._since = SettledEntries(), dict(incarnations), now
+            self._entries = SettledEntries()
+            self._incarnations = dict(incarnations)
+            self._since = now
         return self._entries
 
     def expire(self, now: float) -> None:

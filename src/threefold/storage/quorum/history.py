@@ -109,7 +109,8 @@ def pieces(spans: Sequence[Span]) -> Iterator[Piece]:
     """
     start: Lsn | None = None
     for this, following in zip_longest(spans, spans[1:]):
-        start = this.start if start is None else start
+        if start is None:
+            start = this.start
         if following is not None and following.timeline == this.timeline:
             continue
         end = this.end if following is None else min(this.end, following.start)
@@ -134,7 +135,9 @@ def encode_start(
     them rejects the log. A version without support for the window ignores it.
     """
     shape: object = _rows(history)
-    optional: dict[str, object] = {"membership": encode_membership(membership)} if membership.generation else {}
+    optional: dict[str, object] = {}
+    if membership.generation:
+        optional["membership"] = encode_membership(membership)
     if window != WINDOW:
         optional["window"] = window
     if earlier:
@@ -168,7 +171,9 @@ def heirs_of(start: LogObject) -> Heirs:
     """Return the heirs (heirs.py) that this slot 0 names, oldest first. Raises Damaged."""
     try:
         _, found = _unpack(start.payload)
-        return tuple(Heir(**each) for each in found.get("heirs", ())) if isinstance(found, dict) else ()
+        if not isinstance(found, dict):  # the plain shape, a list of spans
+            return ()
+        return tuple(Heir(**each) for each in found.get("heirs", ()))
     except (struct.error, ValueError, TypeError) as error:
         raise Damaged("the heirs in slot 0 are invalid") from error
 
@@ -177,7 +182,9 @@ def window_of(start: LogObject) -> int:
     """Return how many slots may be unsettled at once in the epoch that starts with this slot 0. Raises Damaged."""
     try:
         _, found = _unpack_log(start.payload)
-        return int(found.get("window", WINDOW)) if isinstance(found, dict) else WINDOW
+        if not isinstance(found, dict):  # the plain shape, a list of spans
+            return WINDOW
+        return int(found.get("window", WINDOW))
     except (struct.error, ValueError, TypeError, KeyError) as error:
         raise Damaged("the window in slot 0 is invalid") from error
 
@@ -185,7 +192,9 @@ def window_of(start: LogObject) -> int:
 def _unpack_log(payload: bytes) -> tuple[int, Any]:
     """Return the length of the JSON in a slot 0, and the part of it that describes the log, without the heirs."""
     length, found = _unpack(payload)
-    return length, found["log"] if isinstance(found, dict) and "heirs" in found else found
+    if isinstance(found, dict) and "heirs" in found:
+        return length, found["log"]
+    return length, found
 
 
 def _unpack(payload: bytes) -> tuple[int, Any]:
@@ -202,7 +211,15 @@ def _rows(spans: History) -> list[list[int]]:
 def _part_row(part: EarlierPart) -> list[object]:
     """Convert an earlier part of the log to the list that the JSON of slot 0 stores. A successor is a fifth element."""
     row: list[object] = [part.ended_by, part.ended, part.reason, _rows(part.spans)]
-    return [*row, part.successor] if part.successor else row
+    if part.successor:
+        row.append(part.successor)
+    return row
+
+
+def _part_of_row(row: Any) -> EarlierPart:
+    """Convert a list that `_part_row` made back to an earlier part of the log."""
+    ended_by, ended, reason, spans, *successor = row
+    return EarlierPart(_spans(spans), ended_by, ended, reason, *successor)
 
 
 def _spans(rows: Any) -> History:
@@ -227,7 +244,7 @@ def _decode_json(payload: bytes) -> _StartJson:
             return _StartJson(length, _spans(found), None, ())
         if "earlier" not in found:
             return _StartJson(length, _spans(found["history"]), found["membership"], ())
-        earlier = tuple(EarlierPart(_spans(rows), by, at, why, *more) for by, at, why, rows, *more in found["earlier"])
+        earlier = tuple(_part_of_row(row) for row in found["earlier"])
         return _StartJson(length, _spans(found["spans"]), found.get("membership"), earlier)
     except (struct.error, ValueError, TypeError, KeyError) as error:
         raise Damaged("the history in slot 0 is invalid") from error

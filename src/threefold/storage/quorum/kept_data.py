@@ -52,6 +52,7 @@ async def checked_fence(
             raise Unavailable("too few stores answer whether they have kept their data", hint=_HINT)
         if heard <= intact:
             return result
+        # The result rests on a store that has not shown its data since, so the take-over is repeated without it.
         scope = replace(scope, stores=tuple(name for name in scope.stores if name in intact))
 
 
@@ -65,6 +66,7 @@ async def stores_with_their_data(
     now = classify_stores(await answers_before_deadline(stores, lambda store: store.read(FORMAT), within))
     for name in stores:
         member = now.members.get(name)
-        if name in now.uninitialised or (member is not None and member.incarnation != incarnations[name]):
+        was_filled_again = member is not None and member.incarnation != incarnations[name]
+        if name in now.uninitialised or was_filled_again:
             raise Unavailable(f"{name} lost its data while the log was taken over", hint=_HINT)
     return set(now.members)

@@ -72,7 +72,8 @@ def resume(scope: Scope, found: LogState | None, first: LogObject) -> Procedure[
         return Resumed(first.header.start, effective_wal([first]))
     # Our slot 0 contains the tail. Without its old entries it is counted once, and no segment refers to them.
     settled = found.recent[: len(found.recent) - len(found.tail)]
-    line, bundle = effective_wal([*settled, first]), last_bundle(settled, scope.bundle_slots)
+    line = effective_wal([*settled, first])
+    bundle = last_bundle(settled, scope.bundle_slots)
     at = found.segment
     if at is None:
         return Resumed(found.start, line, bundle)
@@ -96,7 +97,8 @@ def prepare_resume(scope: Scope, found: LogState | None) -> Procedure[None]:
     if segment in scope.settled.segments_on_two:
         return
     reads = tuple(Read(store, object_keys.segment_key(*segment)) for store in scope.stores)
-    if _on_quorum(scope, (yield FanOut(reads, partial(_on_quorum, scope)))):
+    answers: Answers = yield FanOut(reads, partial(_on_quorum, scope))
+    if _on_quorum(scope, answers):
         scope.settled.segments_on_two.add(segment)
 
 
@@ -112,7 +114,7 @@ def segment_on_two(scope: Scope, timeline: int, number: int) -> Procedure[LogObj
         reads = tuple(Read(store, key) for store in scope.stores)
         answers: Answers = yield FanOut(reads, partial(_on_quorum, scope))
         there = {store for place, store in enumerate(scope.stores) if isinstance(answers.get(place), bytes)}
-        segment = next((copy for answer in answers.values() if (copy := decode_answer(scope.codec, answer))), None)
+        segment = _undamaged_copy(scope, answers)
         if segment is not None:
             lacking = [store for store in scope.stores if store not in there]
             if len(there) < QUORUM:
@@ -122,6 +124,14 @@ def segment_on_two(scope: Scope, timeline: int, number: int) -> Procedure[LogObj
                 return segment
         yield Pause(RETRY_PAUSE_S)
     raise Unavailable(f"cannot store {key} on two stores", hint="wait until the stores answer")
+
+
+def _undamaged_copy(scope: Scope, answers: Answers) -> LogObject | None:
+    """Return the first undamaged object among the stores' answers, or None if there is none."""
+    for answer in answers.values():
+        if (copy := decode_answer(scope.codec, answer)) is not None:
+            return copy
+    return None
 
 
 def _on_quorum(scope: Scope, answers: Answers) -> bool:

@@ -33,7 +33,7 @@ from threefold.storage.quorum.history import (
     wal_of,
 )
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, MembershipChangedError
-from threefold.storage.quorum.objects import LogObject
+from threefold.storage.quorum.objects import Header, LogObject
 from threefold.storage.quorum.requests import Answers, Create, FanOut, Pause, Procedure
 from threefold.storage.quorum.segments import RETRY_PAUSE_S, SegmentAt, newest_segment
 from threefold.storage.quorum.slot_view import Scope, SlotView
@@ -105,6 +105,10 @@ class LogState:
         """Return the newest epoch that has started in this part of the log."""
         return self.recent[-1].header.epoch if self.recent else self.spans[-1].epoch
 
+    def last_recent_slot(self, epoch: int) -> int:
+        """Return the highest slot of ``epoch`` among the recent entries, or 0 if none of them belongs to it."""
+        return max((entry.header.slot for entry in self.recent if entry.header.epoch == epoch), default=0)
+
     def tail_bytes(self) -> bytes:
         """Return the WAL at the end of the log that is not known to be on two stores: the bytes [placed, end)."""
         return b"".join(wal_of(entry) for entry in self.tail)
@@ -138,7 +142,8 @@ def find_head(scope: Scope, search: Callable[[Scope], Procedure[_Head]]) -> Proc
         return (yield from search(scope))
     except MembershipChangedError as moved:
         remaining = moved.membership.stores
-        if not (scope.membership.ends(moved.membership) and set(remaining) <= set(scope.stores)):
+        is_outdated_joint = scope.membership.ends(moved.membership)
+        if not (is_outdated_joint and set(remaining) <= set(scope.stores)):
             raise
     return (yield from search(replace(scope, stores=remaining)))
 
@@ -165,8 +170,9 @@ def walk(  # noqa: C901 - a protocol step, easier to verify in one function
     history, _ = decode_start(start.payload)
     timeline = start.header.timeline
     hints = scope.settled.segment_hints if scope.settled is not None else {}
-    segment = yield from _newest(scope, history, timeline, None, hints.get(timeline, start.header.start))
-    unexplained = 0
+    search_from = hints.get(timeline, start.header.start)
+    segment = yield from _newest(scope, history, timeline, None, search_from)
+    unexplained = 0  # the walks in a row that failed although no newer segment had appeared
     while True:
         if segment is not None and segment.next_epoch > start.header.epoch:
             raise SupersededError
@@ -174,29 +180,56 @@ def walk(  # noqa: C901 - a protocol step, easier to verify in one function
         try:
             yield from take_up_to_head(scope, history, head, segment, path)
             yield from _walk_newest_epoch(scope, start, segment, path, judge, barrier)
-            whole, damage, missing = True, "", ""
         except TrimmedError as trimmed:
-            whole, damage, missing = False, trimmed.damage, trimmed.missing
+            is_whole = False
+            damage = trimmed.damage
+            missing = trimmed.missing
+        else:
+            is_whole = True
+            damage = missing = ""
+
         # Check the segments again: the slot at the supposed end may have been put into a segment and trimmed.
         end = path.recent[-1].header.end if path.recent else start.header.start
         again = yield from _newest(scope, history, timeline, segment, end)
-        reached = path.reached()
-        if whole and (again is None or (reached is not None and again.position <= reached)):
+        if is_whole and _has_reached(path, again):
             cache_settled(scope, segment, path)
             return _log_state(history, head, segment, path, scope.decisive)
+
         if missing and again == segment and unexplained:
             again = yield from _after_gap(scope, history, timeline, segment)
-        unexplained = unexplained + 1 if again == segment else 0
-        error = Damaged(damage, hint=DAMAGED_LOG_HINT) if damage else None
-        if missing and scope.thorough and unexplained >= _MAX_SEGMENT_CHECKS:
-            error = _missing_error(scope, missing)
-        if again == segment:
-            if error and up_to_damage:
-                return _cut(history, start, segment, path, error.message)
-            if error:
-                raise error
-            yield Pause(RETRY_PAUSE_S)
-        segment = again
+        if again != segment:
+            # A trim explains the failure, so the walk starts again after the new segment.
+            segment = again
+            unexplained = 0
+            continue
+
+        unexplained += 1
+        error = _lasting_error(scope, damage, missing, unexplained)
+        if error and up_to_damage:
+            return _cut(history, start, segment, path, error.message)
+        if error:
+            raise error
+        yield Pause(RETRY_PAUSE_S)
+
+
+def _has_reached(path: WalkedEntries, segment: SegmentAt | None) -> bool:
+    """Decide whether a walk has come as far as the slot after ``segment``, so that no trim can have cut it short."""
+    if segment is None:
+        return True
+    reached = path.reached()
+    return reached is not None and segment.position <= reached
+
+
+def _lasting_error(scope: Scope, damage: str, missing: str, unexplained: int) -> Damaged | None:
+    """Return the error for a failed walk that no newer segment explains, or None if the walk has to try again.
+
+    ``damage`` and ``missing`` are those of its `TrimmedError`, and ``unexplained`` counts such walks in a row.
+    """
+    if missing and scope.thorough and unexplained >= _MAX_SEGMENT_CHECKS:
+        return _missing_error(scope, missing)
+    if damage:
+        return Damaged(damage, hint=DAMAGED_LOG_HINT)
+    return None
 
 
 def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
@@ -204,7 +237,8 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
 
     The whole part was on two stores when it ended. So no judge is needed, and every reader finds the same end.
     """
-    timeline, missing_since = part.spans[-1].timeline, 0
+    timeline = part.spans[-1].timeline
+    unexplained = 0  # the walks in a row that failed although no newer segment had appeared
     segment = yield from _newest(scope, part.spans, timeline, None, part.end)
     while True:
         path = WalkedEntries(keeps=scope.keeps)
@@ -213,16 +247,18 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
         except TrimmedError as trimmed:
             # An old leader may still be moving settled entries into segments.
             again = yield from _newest(scope, part.spans, timeline, segment, part.end)
-            if again == segment and missing_since:
+            if again == segment and unexplained:
                 again = yield from _after_gap(scope, part.spans, timeline, segment)
-            missing_since = missing_since + 1 if again == segment else 0
-            if trimmed.damage and again == segment:
+            if again != segment:
+                segment = again
+                unexplained = 0
+                continue
+            unexplained += 1
+            if trimmed.damage:
                 raise Damaged(trimmed.damage, hint=DAMAGED_LOG_HINT) from None
-            if scope.thorough and missing_since >= _MAX_SEGMENT_CHECKS:
+            if scope.thorough and unexplained >= _MAX_SEGMENT_CHECKS:
                 raise _missing_error(scope, trimmed.missing) from None
-            if again == segment:
-                yield Pause(RETRY_PAUSE_S)
-            segment = again
+            yield Pause(RETRY_PAUSE_S)
         else:
             return LogState(part.spans, timeline, part.end, segment, tuple(path.recent), (), tuple(path.damaged))
 
@@ -236,7 +272,9 @@ def _after_gap(scope: Scope, history: History, timeline: int, segment: SegmentAt
     if segment is None or scope.decisive < QUORUM:
         return segment
     listed = yield from _newest(scope, history, timeline, None, None)
-    return listed if listed is not None and listed.position > segment.position else segment
+    if listed is not None and listed.position > segment.position:
+        return listed
+    return segment
 
 
 def _missing_error(scope: Scope, key: str) -> Damaged:
@@ -258,8 +296,8 @@ def _newest(
     The search starts from ``known``, a segment that was found before, or else from ``at``, an LSN of the newest
     timeline. Without both, it starts from a listing.
     """
-    timelines = list(dict.fromkeys([newest_timeline, *(span.timeline for span in reversed(history))]))
-    for timeline in timelines:
+    newest_first = [newest_timeline, *(span.timeline for span in reversed(history))]
+    for timeline in dict.fromkeys(newest_first):
         same = known if known is not None and known.timeline == timeline else None
         near = at if timeline == newest_timeline else None
         newest = yield from newest_segment(scope, timeline, same, near)
@@ -268,7 +306,7 @@ def _newest(
     return None
 
 
-def _walk_newest_epoch(  # noqa: C901, PLR0912 - a protocol step, easier to verify in one function
+def _walk_newest_epoch(
     scope: Scope, head: LogObject, segment: SegmentAt | None, path: WalkedEntries, judge: Judge, barrier: Barrier | None
 ) -> Procedure[None]:
     """Add the entries of the newest epoch to ``path``, slot by slot, until the judge decides that a slot has none.
@@ -277,34 +315,25 @@ def _walk_newest_epoch(  # noqa: C901, PLR0912 - a protocol step, easier to veri
     that has only damaged copies, and for an absent slot that the segment proves to be settled.
     """
     epoch = head.header.epoch
-    # A segment is written only when the slot after it has settled, so that slot had an entry.
-    after_segment = segment.next_slot if segment is not None and segment.next_epoch == epoch else 0
+    after_segment = _slot_after(segment, epoch)
     slot = take_cached(scope, epoch, max(1, after_segment), None, path)
     stride = first_stride(scope)
-    sealed = 0
+    sealed = 0  # the slot that the barrier has sealed last
     while True:
         slot = yield from take_bundled(scope, epoch, slot, None, path)
-        first, stop = slot, bundle_end(scope, slot)
+        first = slot
+        stop = bundle_end(scope, slot)
         while slot < stop:
-            slots = range(slot, min(slot + stride, stop, sealed + 1 if sealed >= slot else stop))
+            slots = _slots_to_read(slot, min(slot + stride, stop), sealed)
             views: list[SlotView] = yield from path.slots.read(scope, epoch, slots)
             if barrier is not None:  # only a take-over writes
                 yield from _adopt_together(scope, views)
             for view in views:
-                if view.is_after_own_end(scope):
-                    return  # this process wrote the epoch, and has settled nothing from here on
-                was_vacant = view.entry is None and view.vacant() >= scope.decisive
-                if not view.is_placed(scope):
-                    yield from judge(scope, view)  # reads or seals until the slot is decided, and updates `view`
-                if view.may_be_sent_again(scope):
-                    return  # the entry is damaged; the candidate then checks that the primary still has this WAL
-                if view.entry is None and view.is_unrecoverable(scope):
-                    raise TrimmedError(view.damage)
-                if view.entry is None:
-                    if view.slot <= after_segment:
-                        raise TrimmedError(missing=view.key)
-                    return  # two stores have no entry here, so none was confirmed: the log ends
-                path.take(view, view.entry, placed=view.is_placed(scope))
+                was_vacant = view.entry is None and view.vacant() >= scope.decisive  # before the judge updates it
+                entry = yield from _decide_slot(scope, view, judge, after_segment)
+                if entry is None:
+                    return
+                path.take(view, entry, placed=view.is_placed(scope))
                 slot += 1
                 if was_vacant and slots.stop - slot > _FEW_SLOTS:
                     if barrier is not None and slot > sealed:
@@ -314,6 +343,41 @@ def _walk_newest_epoch(  # noqa: C901, PLR0912 - a protocol step, easier to veri
         if barrier is not None and slot > sealed and slot - first > _FEW_SLOTS:
             # These slots were full and had no bundle yet: the leader may append faster than this walk reads.
             sealed = yield from barrier(scope, epoch, slot)
+
+
+def _slot_after(segment: SegmentAt | None, epoch: int) -> int:
+    """Return the slot of ``epoch`` at which a reader continues after ``segment``, or 0 if that is in another epoch."""
+    if segment is not None and segment.next_epoch == epoch:
+        return segment.next_slot
+    return 0
+
+
+def _slots_to_read(first: int, stop: int, sealed: int) -> range:
+    """Return the slots [first, stop), but none after a slot ahead that is ``sealed``: the log probably ends there."""
+    if sealed >= first:
+        stop = min(stop, sealed + 1)
+    return range(first, stop)
+
+
+def _decide_slot(scope: Scope, view: SlotView, judge: Judge, after_segment: int) -> Procedure[LogObject | None]:
+    """Return the entry in a slot of the newest epoch, or None if the log ends before that slot.
+
+    ``after_segment`` is the slot after the newest segment. Raises TrimmedError, as `_walk_newest_epoch` says.
+    """
+    if view.is_after_own_end(scope):
+        return None  # this process wrote the epoch, and has settled nothing from here on
+    if not view.is_placed(scope):
+        yield from judge(scope, view)  # reads or seals until the slot is decided, and updates `view`
+    if view.entry is not None:
+        return view.entry
+    if view.may_be_sent_again(scope):
+        return None  # the entry is damaged; the candidate then checks that the primary still has this WAL
+    if view.is_unrecoverable(scope):
+        raise TrimmedError(view.damage)
+    if view.slot <= after_segment:
+        # A segment is written only when the slot after it has settled, so that slot had an entry.
+        raise TrimmedError(missing=view.key)
+    return None  # two stores have no entry here, so none was confirmed: the log ends
 
 
 def _adopt_together(scope: Scope, views: list[SlotView]) -> Procedure[None]:
@@ -342,26 +406,37 @@ def _log_state(
     """
     if head.entry is None:
         raise ValueError("the head of a walk is a slot 0 that was found")
-    header, membership, earlier = head.entry.header, membership_of(head.entry), earlier_parts(head.entry)
-    recent, tail, damaged, heirs = tuple(path.recent), tuple(path.tail), tuple(path.damaged), heirs_of(head.entry)
-    unplaced = {entry.digest for entry in path.tail}
+    header = head.entry.header
+    membership = membership_of(head.entry)
+    earlier = earlier_parts(head.entry)
+    recent = tuple(path.recent)
+    tail = tuple(path.tail)
+    damaged = tuple(path.damaged)
+    heirs = heirs_of(head.entry)
     # A segment that refers to a later slot of this epoch proves that the epoch has started. A segment that ends within
     # slot 0 does not count here, because slot 0 still has the bytes after it.
-    begun = segment is not None and segment.next_epoch == header.epoch and segment.next_slot > 0
-    if len(head.copies) < decisive and not begun:
-        # The epoch is not known to have started: all its entries, including slot 0, belong to the tail.
-        return LogState(
-            history, header.timeline, header.start, segment, recent, tail, damaged, membership, earlier, heirs
-        )
-    span = Span(header.epoch, 0, header.timeline, header.start, header.end)
-    if segment is not None and begun:
-        span = replace(span, last_slot=segment.next_slot - 1, end=segment.end)
+    has_started = len(head.copies) >= decisive or _slot_after(segment, header.epoch) > 0
+    if has_started:
+        span = _placed_span(header, segment, path)
+        spans = (*history, span)
+        placed = span.end
+    else:
+        # All entries of the epoch, including slot 0, belong to the tail.
+        spans = history
+        placed = header.start
+    return LogState(spans, header.timeline, placed, segment, recent, tail, damaged, membership, earlier, heirs)
+
+
+def _placed_span(start: Header, segment: SegmentAt | None, path: WalkedEntries) -> Span:
+    """Return the span of the epoch whose slot 0 has the header ``start``, up to its last slot that is on two stores."""
+    span = Span(start.epoch, 0, start.timeline, start.start, start.end)
+    unplaced = {entry.digest for entry in path.tail}
     for entry in reversed(path.recent):
-        if entry.header.epoch == header.epoch and entry.digest not in unplaced:
-            span = replace(span, last_slot=entry.header.slot, end=entry.header.end)
-            break
-    spans = (*history, span)
-    return LogState(spans, header.timeline, span.end, segment, recent, tail, damaged, membership, earlier, heirs)
+        if entry.header.epoch == start.epoch and entry.digest not in unplaced:
+            return replace(span, last_slot=entry.header.slot, end=entry.header.end)
+    if segment is not None and _slot_after(segment, start.epoch) > 0:
+        return replace(span, last_slot=segment.next_slot - 1, end=segment.end)
+    return span
 
 
 def _cut(history: History, head: LogObject, segment: SegmentAt | None, path: WalkedEntries, hole: str) -> LogState:
@@ -369,16 +444,20 @@ def _cut(history: History, head: LogObject, segment: SegmentAt | None, path: Wal
 
     Raises Damaged, with the message ``hole``, if neither an entry nor a segment precedes that slot.
     """
-    last = path.recent[-1].header if path.recent else None
-    if last is None and segment is None:
+    if path.recent:
+        epoch, slot = path.recent[-1].position
+        end = path.recent[-1].header.end
+    elif segment is not None:
+        epoch, slot = segment.position
+        end = segment.end
+    else:
         raise Damaged(hole, hint=DAMAGED_LOG_HINT)
-    (epoch, slot) = (last.epoch, last.slot) if last is not None else segment.position if segment else (0, 0)
-    end = last.end if last is not None else segment.end if segment else head.header.start
     spans = [span for span in history if span.epoch <= epoch]
     if head.header.epoch <= epoch:
         spans.append(Span(head.header.epoch, slot, head.header.timeline, head.header.start, end))
     spans[-1] = replace(spans[-1], last_slot=slot, end=end)
-    recent, damaged = tuple(path.recent), tuple(path.damaged)
+    recent = tuple(path.recent)
+    damaged = tuple(path.damaged)
     return LogState(
         tuple(spans), spans[-1].timeline, end, segment, recent, (), damaged, membership_of(head), earlier_parts(head)
     )

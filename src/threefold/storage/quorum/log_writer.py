@@ -75,7 +75,8 @@ class LogWriter:
         if at is not None and at < self._timer_at:  # an earlier timer stays: that is cheaper than moving it each time
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._timer_at = self._loop.call_later(max(at - now, 0.001), self._on_timer), at
+            self._timer = self._loop.call_later(max(at - now, 0.001), self._on_timer)
+            self._timer_at = at
 
     async def close(self) -> None:
         """Stop sending requests. A request under way may still take effect; nothing more is acknowledged."""
@@ -91,13 +92,11 @@ class LogWriter:
         """Start these requests: the create of an entry on its store's stream if possible, and all others singly."""
         for send in sends:
             request = send.request
-            if not (
-                send.digest
-                and isinstance(request, Create)
-                and (stream := self._streams.get(request.store)) is not None
-                and stream.add(send.token, request.key, request.body, send.digest, now)
-            ):
-                self._start(send)
+            if send.digest and isinstance(request, Create):  # only an entry has a digest
+                stream = self._streams.get(request.store)
+                if stream is not None and stream.add(send.token, request.key, request.body, send.digest, now):
+                    continue
+            self._start(send)
         for stream in self._streams.values():
             stream.flush()
 
@@ -163,7 +162,8 @@ class LogWriter:
 
     def _on_timer(self) -> None:
         """Start the requests whose retry pause has ended or whose batch is due."""
-        self._timer, self._timer_at = None, inf
+        self._timer = None
+        self._timer_at = inf
         self.pump()
 
     def _connected(self, store: str, connected: bool) -> None:

@@ -156,7 +156,9 @@ class ConfiguredStores:
         three = self.voters(now)
         if not self.joining or self.joining in three or self.joining == now.leaving:
             return None
-        if self.leaving not in three and not (self._drops(self.leaving) and len(three) == QUORUM):
+        # A lost store needs no section in the settings, and `voters` then names only the other two.
+        is_lost_voter = self._drops(self.leaving) and len(three) == QUORUM
+        if self.leaving not in three and not is_lost_voter:
             raise Refused(
                 f"{self.leaving} is not one of the log's stores ({', '.join(three)})",
                 hint=f"name the one that {self.joining} replaces",
@@ -172,10 +174,16 @@ def check_step(voters: Sequence[str], before: Membership, after: Membership) -> 
     """
     if after == before:
         return
-    joint = before if before.is_joint else after
-    one_step = after.generation == before.generation + 1 and before.is_joint is not after.is_joint
-    both = len(voters) == QUORUM and set(voters) == set(joint.stores)
-    if not (one_step and both and set(joint.stores) < set(after.stores if before.is_joint else _three(before, after))):
+    if before.is_joint:
+        remaining = before.stores
+        three = after.stores
+    else:
+        remaining = after.stores
+        three = _three(before, after)
+    is_one_step = after.generation == before.generation + 1 and before.is_joint is not after.is_joint
+    # Only the two remaining stores are a quorum both of the old three and of the new three.
+    only_remaining_vote = len(voters) == QUORUM and set(voters) == set(remaining)
+    if not (is_one_step and only_remaining_vote and set(remaining) < set(three)):
         raise ValueError(f"the stores {', '.join(voters)} cannot change the membership from {before} to {after}")
 
 
@@ -185,7 +193,8 @@ def _three(before: Membership, after: Membership) -> tuple[str, ...]:
     Returns () if the replacement is invalid: its leaving store is not among the three, or its joining store is.
     """
     three = before.stores or (*after.stores, after.leaving)  # generation 0 names no stores
-    return three if len(three) == STORES and after.leaving in three and after.joining not in three else ()
+    is_valid = len(three) == STORES and after.leaving in three and after.joining not in three
+    return three if is_valid else ()
 
 
 def encode_membership(membership: Membership) -> dict[str, object]:

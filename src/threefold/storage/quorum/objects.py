@@ -180,9 +180,9 @@ class Codec:
             head = self._head(header)
             body = head + self._tag(head)
         else:
-            body = self._sealed(
-                header, _VERSION_ONE_FRAME, self.compress(payload) if compressed is None else compressed
-            )
+            if compressed is None:
+                compressed = self.compress(payload)
+            body = self._sealed(header, _VERSION_ONE_FRAME, compressed)
         return LogObject(header, payload, body, sha256(body).digest())
 
     def encode_entry(self, epoch: Header, slot: int, start: int, end: int, link: bytes, frame: bytes) -> bytes:
@@ -191,7 +191,8 @@ class Codec:
         ``epoch`` is a header with the entry's epoch, writer and timeline. ``link`` is the digest of the previous entry,
         and ``frame`` is the WAL [start, end) as one zstd frame.
         """
-        mark, writer = self._mark, bytes.fromhex(epoch.writer)
+        mark = self._mark
+        writer = bytes.fromhex(epoch.writer)
         head = _HEADER.pack(
             _MAGIC, _VERSION_ONE_FRAME, _ENTRY, mark, self.log,
             epoch.epoch, slot, writer, epoch.timeline, start, end, link
@@ -205,7 +206,8 @@ class Codec:
         A `Frame` is not compressed again.
         """
         frames = [part.compressed if isinstance(part, Frame) else self.compress(part) for part in parts]
-        return self._sealed(header, _VERSION_FRAMES if len(frames) > 1 else _VERSION_ONE_FRAME, b"".join(frames))
+        version = _VERSION_FRAMES if len(frames) > 1 else _VERSION_ONE_FRAME
+        return self._sealed(header, version, b"".join(frames))
 
     def _sealed(self, header: Header, version: int, compressed: bytes) -> bytes:
         """Return the stored bytes of an object: its header, the header's HMAC, and the encrypted ``compressed``."""
@@ -257,9 +259,8 @@ class Codec:
         if not self._is_authentic(head, body[_HEADER.size : HEADER_BYTES]):
             raise Damaged("the header of an object of the log is damaged")
         magic, version, kind, mark, log, epoch, slot, writer, timeline, start, end, link = _HEADER.unpack(head)
-        if magic != _MAGIC or version not in (
-            (_VERSION_ONE_FRAME, _VERSION_FRAMES) if kind == ObjectKind.SEGMENT else (_VERSION_ONE_FRAME,)
-        ):
+        is_known_version = version == _VERSION_ONE_FRAME or (version == _VERSION_FRAMES and kind == ObjectKind.SEGMENT)
+        if magic != _MAGIC or not is_known_version:
             raise Damaged(f"an object of the log has the unknown format version {version}")
         if log != self.log:
             raise Damaged(f"an object belongs to the log of another database system, {log}, not {self.log}")
@@ -274,7 +275,8 @@ class Codec:
         """
         if head[_KEY_SLICE] in self._tag_keys:
             return hmac.compare_digest(self._tag(head), tag)
-        before, after = head[: _KEY_SLICE.start], head[_KEY_SLICE.stop :]
+        before = head[: _KEY_SLICE.start]
+        after = head[_KEY_SLICE.stop :]
         key_field_damaged = any(hmac.compare_digest(self._tag(before + mark + after), tag) for mark in self._tag_keys)
         if key_field_damaged or not head.startswith(_MAGIC):
             return False

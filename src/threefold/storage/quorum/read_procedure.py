@@ -60,22 +60,32 @@ def read_log(scope: Scope, *, up_to_damage: bool = False, checks_end: bool = Fal
     highest, head = yield from find_head(scope, _newest_start)
     doubted_end = None
     while True:
-        superseded, found = False, None
+        superseded = False
+        found = None
         if head is not None:
             try:
                 found = yield from walk(scope, head, decide_by_reading, up_to_damage=up_to_damage)
             except SupersededError:
                 superseded = True
                 yield Pause(RETRY_PAUSE_S)
-        before = highest, head.epoch if head else 0
+        before = _epochs(highest, head)
         highest, head = yield from find_head(scope, _newest_start)
-        if superseded or before != (highest, head.epoch if head else 0):
+        if superseded or _epochs(highest, head) != before:
             continue
-        if not (checks_end and found and head and head.entry and (yield from _has_gap(scope, head.entry, found))):
+        if not checks_end or found is None or head is None or head.entry is None:
+            return found
+        has_gap = yield from _has_gap(scope, head.entry, found)
+        if not has_gap:
             return found
         if found.end == doubted_end:
             raise Damaged(f"the stores have lost a part of the log after {found.end}", hint=DAMAGED_LOG_HINT)
         doubted_end = found.end  # a leader may have appended and trimmed since the walk
+
+
+def _epochs(highest: int, head: SlotView | None) -> tuple[int, int]:
+    """Return the highest claimed epoch and the newest started one (0 if none), which a read must find unchanged."""
+    started = head.epoch if head else 0
+    return highest, started
 
 
 def _has_gap(scope: Scope, head: LogObject, found: LogState) -> Procedure[bool]:
@@ -84,8 +94,9 @@ def _has_gap(scope: Scope, head: LogObject, found: LogState) -> Procedure[bool]:
     A writer has at most one window of unsettled slots, so an authentic entry beyond that window proves it.
     """
     epoch = head.header.epoch
-    last = max((each.header.slot for each in found.recent if each.header.epoch == epoch), default=0)
-    after = object_keys.slot_key(epoch, last + window_of(head))
+    last = found.last_recent_slot(epoch)
+    window_end = last + window_of(head)
+    after = object_keys.slot_key(epoch, window_end)
     listings = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)
     pages: Answers = yield FanOut(listings, partial(listed, scope.decisive))
     reads = []
@@ -96,9 +107,9 @@ def _has_gap(scope: Scope, head: LogObject, found: LogState) -> Procedure[bool]:
     if not reads:
         return False
     (following,) = yield from read_slots(scope, epoch, [last + 1])
-    if following.entry is not None:
+    if following.entry is not None:  # the leader has appended since the walk
         return False
-    return (yield from _has_entry_after(scope, tuple(reads), epoch, last + window_of(head)))
+    return (yield from _has_entry_after(scope, tuple(reads), epoch, window_end))
 
 
 def _has_entry_after(scope: Scope, reads: tuple[Read, ...], epoch: int, slot: int) -> Procedure[bool]:
@@ -159,9 +170,12 @@ def decide_by_reading(scope: Scope, view: SlotView) -> Procedure[None]:
         yield Pause(RETRY_PAUSE_S)
         (again,) = yield from read_slots(scope, view.epoch, [view.slot])
         view.update_from(again)
-        damaged_reads += view.is_unrecoverable(scope)
+        if view.is_unrecoverable(scope):
+            damaged_reads += 1
     if view.entry is None:
-        view.update_from((yield from confirm_vacant(scope, view)))
+        # If two stores have lost the entry, the third one may still have it.
+        confirmed = yield from confirm_vacant(scope, view)
+        view.update_from(confirmed)
 
 
 def _newest_start(scope: Scope) -> Procedure[tuple[int, SlotView | None]]:
@@ -172,9 +186,8 @@ def _newest_start(scope: Scope) -> Procedure[tuple[int, SlotView | None]]:
     highest = yield from highest_claim(scope, copies=1)
     # The highest claimed epochs may have no slot 0. They are usually few, so slot 0s are read in small groups.
     for top in range(highest, 0, -_SLOT_ZEROS_AT_ONCE):
-        views: list[SlotView] = yield from read_positions(
-            scope, [(epoch, 0) for epoch in range(top, max(top - _SLOT_ZEROS_AT_ONCE, 0), -1)]
-        )
+        epochs = range(top, max(top - _SLOT_ZEROS_AT_ONCE, 0), -1)
+        views: list[SlotView] = yield from read_positions(scope, [(epoch, 0) for epoch in epochs])
         for view in views:
             yield from decide_by_reading(scope, view)
             if view.entry is not None:

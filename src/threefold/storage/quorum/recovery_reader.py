@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
@@ -150,23 +150,26 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     decisive = min(QUORUM, len(stores))
     statuses = await _read_statuses(driver, tuple(stores), clock, decisive, min(timeout_s, _FORMAT_TIMEOUT_S))
     found_format = agreed_format(statuses, keyring, decisive)
+    notes: list[str] = []
+
+    def warn(sentences: Iterable[str]) -> None:
+        """Pass warnings to the caller now, and keep them for the extent."""
+        for sentence in sentences:
+            notes.append(sentence)
+            note(sentence)
+
+    warn(_unused_store_notes(statuses))
     members = tuple(statuses.members)
-    notes = [_away_note(name, why) for name, why in statuses.silent.items()]
-    notes += [
-        f"{name} has no log (it is new, or was emptied); the other stores are used" for name in statuses.uninitialised
-    ]
-    for sentence in notes:
-        note(sentence)
     codec = Codec(keyring, found_format.log)
     scope = Scope(members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True, keeps=keeps)
+    checks_end = checks_end and decisive == QUORUM and part is None
     while True:
         if cache is not None:
             incarnations = {name: statuses.members[name].incarnation for name in scope.stores}
             scope = replace(scope, settled=cache.entries(incarnations, clock.monotonic()))
         try:
-            reading = read_log(scope, checks_end=checks_end and decisive == QUORUM and part is None)
             with pace():
-                found = await driver.run(reading, timeout_s=timeout_s)
+                found = await driver.run(read_log(scope, checks_end=checks_end), timeout_s=timeout_s)
             if found is not None and part is not None and part != part_of(found.timeline):
                 found = await driver.run(read_part(scope, part), timeout_s=timeout_s)
                 if found is None:
@@ -177,17 +180,23 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     members = scope.stores
     if found is None:
         raise NotFound("the log is empty: nothing has been protected yet", hint="start `threefold protect`")
-    for sentence in _damage(found):
-        notes.append(sentence)
-        note(sentence)
+    warn(_damage(found))
     declared = await list_declarations(stores, keyring, wait_for_all=not hurried)
     system = systems_of(found_format.log, found.earlier)[-1]
-    for sentence in (await declared.sentences(system, timeline_of(found.timeline))).values():
-        notes.append(sentence)
-        note(sentence)
+    declarations = await declared.sentences(system, timeline_of(found.timeline))
+    warn(declarations.values())
     reader = Reader({name: stores[name] for name in members}, clock, note)
     histories = await read_histories(reader, keyring, found)
     return Extent(found_format, members, found, histories, tuple(notes), declared=declared)
+
+
+def _unused_store_notes(statuses: StoreStatuses) -> list[str]:
+    """Return a warning for each store that does not answer or has no log."""
+    away = [_away_note(name, why) for name, why in statuses.silent.items()]
+    empty = [
+        f"{name} has no log (it is new, or was emptied); the other stores are used" for name in statuses.uninitialised
+    ]
+    return away + empty
 
 
 def _away_note(store: str, why: str) -> str:
@@ -217,14 +226,17 @@ def expected_segments(extent: Extent, start: Lsn) -> Iterator[tuple[str, ...]]:
     several: it may have been completed by the first entry of the next timeline, and then has a key of that timeline. If
     a fork is within a segment, the newer timeline's segment has all of its WAL. Timelines without segments are skipped.
     """
-    size, newest = extent.format.segment_bytes, extent.found.segment
+    size = extent.format.segment_bytes
+    newest = extent.found.segment
     if newest is None:
         return
     pieces = [piece for piece in extent.pieces() if piece.timeline <= newest.timeline]
     for place, piece in enumerate(pieces):
         timelines = dict.fromkeys(each.timeline for each in pieces[place:])
-        first, stop = max(piece.start, start), min(piece.end, newest.end)
-        for number in range(first // size, -(-stop // size)):
+        first = max(piece.start, start)
+        stop = min(piece.end, newest.end)
+        stop_number = -(-stop // size)  # rounded up
+        for number in range(first // size, stop_number):
             last_of_all = piece.timeline == newest.timeline and number == newest.number
             if last_of_all or (number + 1) * size <= stop:
                 yield tuple(object_keys.segment_key(timeline, number) for timeline in timelines)
@@ -237,7 +249,8 @@ async def _read_statuses(
 
     With one store down, a single failed request to another one must not stop a recovery.
     """
-    until, pause = clock.monotonic() + timeout_s, _FORMAT_RETRY_PAUSE_S
+    until = clock.monotonic() + timeout_s
+    pause = _FORMAT_RETRY_PAUSE_S
     statuses = await driver.run(read_store_statuses(stores))
     if statuses.members:
         until = clock.monotonic() + timeout_s  # a request that timed out must not use up the time for retries
@@ -270,11 +283,11 @@ def _damage(found: LogState) -> list[str]:
     keys_on: dict[str, list[str]] = {}
     for store, key in found.damaged:
         keys_on.setdefault(store, []).append(key)
-    return [
-        f"{bad[0]}{f' and {len(bad) - 1} more are' if len(bad) > 1 else ' is'} damaged on {store}: "
-        "another store's copy is used"
-        for store, bad in sorted(keys_on.items())
-    ]
+    warnings = []
+    for store, keys in sorted(keys_on.items()):
+        subject = f"{keys[0]} and {len(keys) - 1} more are" if len(keys) > 1 else f"{keys[0]} is"
+        warnings.append(f"{subject} damaged on {store}: another store's copy is used")
+    return warnings
 
 
 def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> Format:
@@ -284,17 +297,8 @@ def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> F
     have different logs, and BadInput if the keyring belongs to another log.
     """
     if len(statuses.members) < decisive:
-        silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
         if statuses.silent:
-            nobody = "no store answers with the log" if statuses.uninitialised else "no store answers"
-            known = f"only {', '.join(statuses.members)} answers with the log" if statuses.members else nobody
-            lone = next(iter(statuses.members), "") or next(iter(statuses.uninitialised), "")
-            alone = f"; or recover from {lone} alone, which may lack the last changes: --from {lone}"
-            total = len(statuses.members) + len(statuses.silent) + len(statuses.uninitialised)
-            raise Unavailable(
-                f"{known}, {decisive} of {total} must ({silent})",
-                hint=f"correct a wrong key or address, or wait until the stores answer{alone if lone else ''}",
-            )
+            raise _too_few_answer(statuses, decisive)
         if statuses.members:
             only = ", ".join(statuses.members)
             raise Unavailable(
@@ -316,6 +320,23 @@ def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> F
             hint="use the key file that `threefold init` wrote, or the passphrase of this log",
         )
     return first
+
+
+def _too_few_answer(statuses: StoreStatuses, decisive: int) -> Unavailable:
+    """Return the error for a log that cannot be read because stores are silent. Its hint offers one that answers."""
+    if statuses.members:
+        known = f"only {', '.join(statuses.members)} answers with the log"
+    elif statuses.uninitialised:
+        known = "no store answers with the log"
+    else:
+        known = "no store answers"
+    hint = "correct a wrong key or address, or wait until the stores answer"
+    answering = [*statuses.members, *statuses.uninitialised]
+    if answering:
+        hint += f"; or recover from {answering[0]} alone, which may lack the last changes: --from {answering[0]}"
+    total = len(answering) + len(statuses.silent)
+    reasons = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
+    return Unavailable(f"{known}, {decisive} of {total} must ({reasons})", hint=hint)
 
 
 async def read_wal(
@@ -437,7 +458,8 @@ def _slice(line: Sequence[SettledWal], start: Lsn, end: Lsn) -> bytes:
     """Return the bytes [start, end) of the consecutive pieces of WAL in ``line``."""
     parts = []
     for part in line:
-        one, two = max(part.start, start), min(part.start + len(part.data), end)
+        one = max(part.start, start)
+        two = min(part.start + len(part.data), end)
         if one < two:
             parts.append(part.data[one - part.start : two - part.start])
     return b"".join(parts)

@@ -75,7 +75,10 @@ def newest_segment(
 def _listed_segment(scope: Scope, timeline: int, after: int = -1) -> Procedure[SegmentAt | None]:
     """Return the last segment that a store lists, if it exists and its number is above ``after``."""
     for number in (yield from _hints(scope, timeline)):
-        if number > after and (found := (yield from _segment(scope, timeline, number))):
+        if number <= after:
+            continue
+        found = yield from _segment(scope, timeline, number)
+        if found is not None:
             return found
     return None
 
@@ -85,13 +88,15 @@ def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
 
     The steps of the search grow, because an epoch can have thousands of segments.
     """
-    step, found = 1, 0
+    step = 1
+    found = 0
     while step:
         following = yield from _segment(scope, newest.timeline, newest.number + step, or_later=True)
         if following is None:
             step //= 2
         else:
-            newest, found = following, found + 1
+            newest = following
+            found += 1
             step = 2 * step if found >= _SINGLE_STEPS else 1
     return newest
 
@@ -117,24 +122,30 @@ def _segment(scope: Scope, timeline: int, number: int, *, or_later: bool = False
         """Decide whether one store has returned a valid header, or enough stores have reported the segment absent."""
         return absent(answers) >= scope.decisive or any(header(answer) for answer in answers.values())
 
-    while True:
-        answers: Answers = yield FanOut(requests, enough)
+    def segment_in(answers: Answers) -> SegmentAt | None:
+        """Return the segment if any store has returned its valid header."""
         for answer in answers.values():
             found = header(answer)
             if found is not None:
                 return SegmentAt(timeline, number, found.start, found.end, found.epoch, found.slot)
+        return None
+
+    while True:
+        answers: Answers = yield FanOut(requests, enough)
+        if (segment := segment_in(answers)) is not None:
+            return segment
         if absent(answers) >= scope.decisive:
             if not scope.thorough or len(answers) == len(requests):
                 return None
+            # If two stores have lost the segment, the third one may still have it.
             answers = yield FanOut(requests, enough, GRACE_S)
-            for answer in answers.values():
-                found = header(answer)
-                if found is not None:
-                    return SegmentAt(timeline, number, found.start, found.end, found.epoch, found.slot)
-            return None
-        lost_on = absent(answers) + sum(isinstance(each, bytes | Unreadable) for each in answers.values())
-        if or_later and lost_on == len(requests) and (later := (yield from _listed_segment(scope, timeline, number))):
-            return later
+            return segment_in(answers)
+        damaged = sum(isinstance(each, bytes | Unreadable) for each in answers.values())
+        lost_on = absent(answers) + damaged
+        if or_later and lost_on == len(requests):
+            later = yield from _listed_segment(scope, timeline, number)
+            if later is not None:
+                return later
         if scope.thorough and lost_on == STORES:
             raise Damaged(f"{key} is damaged, and no store has an undamaged copy", hint="recover to an earlier point")
         yield Pause(_LOST_PAUSE_S if lost_on == STORES else RETRY_PAUSE_S)
@@ -162,7 +173,8 @@ def _usable(scope: Scope, at: SegmentAt) -> Procedure[bool]:
         if any(decode_answer(scope.codec, answer) for answer in answers.values()):
             return True
         if all(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values()):
-            if QUORUM <= len(scope.stores) < STORES and scope.decisive == QUORUM:
+            lacks_third_store = QUORUM <= len(scope.stores) < STORES
+            if lacks_third_store and scope.decisive == QUORUM:
                 raise Damaged(
                     f"{key} is damaged, and {', '.join(scope.stores)} have no undamaged copy",
                     hint="bring the third store back, or recover to an earlier point (--to)",

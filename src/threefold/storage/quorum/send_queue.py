@@ -87,10 +87,12 @@ class SendQueue:
             lanes = [lane for lane in (self.waiting, self.owed, self.segments) if lane and lane[0][0].is_settled]
             if not lanes:
                 return
-            dropped = min(lanes, key=lambda lane: lane[0][0].order).popleft()[0]
+            oldest_lane = min(lanes, key=lambda lane: lane[0][0].order)
+            dropped, _ = oldest_lane.popleft()
             self.waiting_bytes -= len(dropped.body)
-            self.missing += not dropped.optional
-            self.dropped_bytes += 0 if dropped.optional else len(dropped.body)
+            if not dropped.optional:
+                self.missing += 1
+                self.dropped_bytes += len(dropped.body)
 
     def owe(self, entry: QueuedObject) -> None:
         """Queue the third copy of a settled entry, for a time when the line has room."""
@@ -104,7 +106,8 @@ class SendQueue:
 
     def supersede(self, end: Lsn) -> None:
         """Drop the postponed entries up to ``end``, because a segment will bring the store the same WAL."""
-        owed, self.owed = self.owed, deque()
+        owed = self.owed
+        self.owed = deque()
         for item, read in owed:
             if item.digest and item.end <= end:
                 self.waiting_bytes -= len(item.body)
@@ -122,7 +125,11 @@ class SendQueue:
 
     def _lane_of(self, item: QueuedObject) -> Lane:
         """Return the lane for the kind of this object."""
-        return self.waiting if item.digest else self.segments if item.segment else self.owed
+        if item.digest:  # only an entry has one
+            return self.waiting
+        if item.segment:
+            return self.segments
+        return self.owed
 
     def take_unsettled(self, unsettled: int) -> list[tuple[QueuedObject, bool]]:
         """Take the entries for which commits wait out of the queue, so that the caller can send them first.
@@ -132,7 +139,10 @@ class SendQueue:
         newest = [self.waiting.pop() for _ in range(min(unsettled, len(self.waiting)))]
         taken: list[tuple[QueuedObject, bool]] = []
         for item, read in reversed(newest):
-            (self.waiting if item.is_settled else taken).append((item, read))
+            if item.is_settled:
+                self.waiting.append((item, read))
+            else:
+                taken.append((item, read))
         return taken
 
     def put_back(self, item: QueuedObject, *, read: bool) -> None:
@@ -140,7 +150,8 @@ class SendQueue:
 
         With ``read``, the next request reads the object back instead of creating it.
         """
-        lane, before = self._lane_of(item), 0
+        lane = self._lane_of(item)
+        before = 0
         while before < len(lane) and lane[before][0].order < item.order:
             before += 1
         lane.insert(before, (item, read))

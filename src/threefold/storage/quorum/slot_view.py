@@ -114,16 +114,21 @@ class SlotView:
 
     def update_from(self, again: SlotView) -> None:
         """Replace what is known about the slot by the result of a later read, ``again``."""
-        self.entry, self.copies, self.seals = again.entry, again.copies, again.seals
-        self.absent, self.damaged = again.absent, again.damaged
+        self.entry = again.entry
+        self.copies = again.copies
+        self.seals = again.seals
+        self.absent = again.absent
+        self.damaged = again.damaged
 
     def is_after_own_end(self, scope: Scope) -> bool:
         """Decide whether the log ends before this slot because this process wrote the epoch and never settled the slot.
 
         `Scope.own_end` says so. The result is False if any store has an entry in the slot.
         """
-        end = scope.own_end
-        return self.entry is None and end is not None and self.epoch == end[0] and self.slot > end[1]
+        if self.entry is not None or scope.own_end is None:
+            return False
+        own_epoch, last_settled_slot = scope.own_end
+        return self.epoch == own_epoch and self.slot > last_settled_slot
 
     def may_be_sent_again(self, scope: Scope) -> bool:
         """Decide whether the log may end before this damaged slot, because the primary will send its WAL again.
@@ -138,8 +143,8 @@ class SlotView:
         That is so if every store has answered, none has an undamaged entry, and too few confirm that they hold no
         entry. An example is a slot that is damaged on S1 and S2, and absent on S3.
         """
-        answered = len(self.damaged) + self.vacant() == len(scope.stores)
-        return self.entry is None and answered and self.vacant() < scope.decisive
+        all_answered = len(self.damaged) + self.vacant() == len(scope.stores)
+        return self.entry is None and all_answered and self.vacant() < scope.decisive
 
     @property
     def damage(self) -> str:
@@ -156,13 +161,9 @@ class SlotView:
             return
         if not isinstance(answer, bytes):
             return
-        self.absent.discard(store)
+        self.absent.discard(store)  # an earlier read may have preceded the create
         found = decode_answer(codec, answer, decoded)
-        if (
-            found is None
-            or found.header.kind in {ObjectKind.SEGMENT, ObjectKind.BUNDLE}
-            or found.position != (self.epoch, self.slot)
-        ):
+        if found is None or not self._belongs_here(found):
             self.damaged.add(store)  # an intact object of another key also counts as damaged
             if (key_id := named_key(codec, answer)) is not None:
                 self.foreign[store] = key_id
@@ -177,6 +178,14 @@ class SlotView:
             )
         self.entry = found
         self.copies.add(store)
+
+    def _belongs_here(self, found: LogObject) -> bool:
+        """Decide whether an intact object was written for this slot.
+
+        The header of a segment or a bundle has a position too, but these objects have other keys.
+        """
+        is_for_a_slot = found.header.kind not in {ObjectKind.SEGMENT, ObjectKind.BUNDLE}
+        return is_for_a_slot and found.position == (self.epoch, self.slot)
 
 
 def read_slots(scope: Scope, epoch: int, slots: Sequence[int]) -> Procedure[list[SlotView]]:
@@ -193,35 +202,56 @@ def read_positions(
     is not in the keyring.
     """
     requests = tuple(Read(store, object_keys.slot_key(*position)) for position in positions for store in scope.stores)
-    width = len(scope.stores)
-
-    decided = [0] * len(positions)
-    foreign = [0] * len(positions)
-    judged, undecided = 0, len(positions)
-    decoded: _Decoded = {}
-
-    def enough(answers: Answers) -> bool:
-        """Decide whether every slot has enough answers: intact or absent ones, or ones with an unknown master key."""
-        nonlocal judged, undecided
-        for place in islice(answers, judged, None):  # called after each answer: earlier answers are counted already
-            judged += 1
-            # A damaged copy is not counted: otherwise the wait could end before a store with an intact one answers.
-            tally, other = decided, foreign
-            if answers[place] is not ABSENT and decode_answer(scope.codec, answers[place], decoded) is None:
-                if named_key(scope.codec, answers[place]) is None:
-                    continue
-                tally, other = foreign, decided
-            tally[place // width] += 1
-            undecided -= tally[place // width] == scope.decisive > other[place // width]
-        return undecided == 0
-
-    answers: Answers = yield FanOut(requests, enough, grace)
+    tally = _AnswerTally(scope, len(positions))
+    answers: Answers = yield FanOut(requests, tally.is_enough, grace)
     views = [SlotView(epoch, slot) for epoch, slot in positions]
     for place, answer in answers.items():
-        views[place // width].learn(scope.codec, requests[place].store, answer, decoded)
+        view = views[place // len(scope.stores)]
+        view.learn(scope.codec, requests[place].store, answer, tally.decoded)
     for view in views:
         _refuse_other_key(scope, view)
     return views
+
+
+class _AnswerTally:
+    """Counts the answers to `read_positions` as they arrive, to tell when the wait for the stores may end.
+
+    The requests are in the order of the slots, with one for each store.
+    """
+
+    def __init__(self, scope: Scope, slots: int) -> None:
+        self._scope = scope
+        self._definite = [0] * slots  # for each slot, the stores that have an intact object or none
+        self._foreign = [0] * slots  # for each slot, the stores whose object has an unknown master key
+        self._undecided_slots = slots
+        self._counted_answers = 0
+        self.decoded: _Decoded = {}
+
+    def is_enough(self, answers: Answers) -> bool:
+        """Decide whether every slot has enough answers: intact or absent ones, or ones with an unknown master key."""
+        # This is called after each answer, so the earlier answers are counted already.
+        for place in islice(answers, self._counted_answers, None):
+            self._counted_answers += 1
+            self._count(place // len(self._scope.stores), answers[place])
+        return self._undecided_slots == 0
+
+    def _count(self, index: int, answer: Answer) -> None:
+        """Count one store's answer for the slot with this index.
+
+        A damaged copy is not counted: otherwise the wait could end before a store with an intact one answers.
+        """
+        codec = self._scope.codec
+        was_decided = self._is_decided(index)
+        if answer is ABSENT or decode_answer(codec, answer, self.decoded) is not None:
+            self._definite[index] += 1
+        elif named_key(codec, answer) is not None:
+            self._foreign[index] += 1
+        if not was_decided and self._is_decided(index):
+            self._undecided_slots -= 1
+
+    def _is_decided(self, index: int) -> bool:
+        """Decide whether the slot with this index has enough answers of one kind."""
+        return max(self._definite[index], self._foreign[index]) >= self._scope.decisive
 
 
 def confirm_vacant(scope: Scope, view: SlotView) -> Procedure[SlotView]:
@@ -297,15 +327,16 @@ def put(
 
     def enough(answers: Answers) -> bool:
         """Decide whether enough stores have answered the create definitely, with "created" or "exists"."""
-        made = sum(isinstance(answer, CreateResult) for answer in answers.values())
-        return not wait_for_all and made >= min(needed or scope.decisive, len(stores))
+        definite = sum(isinstance(answer, CreateResult) for answer in answers.values())
+        wanted = min(needed or scope.decisive, len(stores))
+        return not wait_for_all and definite >= wanted
 
     answers: Answers = yield FanOut(creates, enough, GRACE_S)
     doubtful = []
     for place, store in enumerate(stores):
         if answers.get(place) is CreateResult.CREATED:
             view.learn(scope.codec, store, body)
-        elif place in answers:
+        elif place in answers:  # "exists" or unknown: only a read shows what the slot holds
             doubtful.append(store)
     if doubtful:
         reads = tuple(Read(store, view.key) for store in doubtful)

@@ -117,7 +117,8 @@ def start(scope: Scope, epoch: int, begin: EpochOpening) -> Procedure[LogObject]
             yield from put(scope, view, ours.body, lacking, wait_for_all=retry)
         except Refused:
             raise Fenced(f"another DRaaS server started epoch {epoch}") from None
-        if view.seals or (view.entry is not None and view.entry.digest != ours.digest):
+        has_other_entry = view.entry is not None and view.entry.digest != ours.digest
+        if view.seals or has_other_entry:
             raise Fenced(f"epoch {epoch} was ended by another DRaaS server before it started")
         retry = True
         if len(view.copies) < QUORUM:

@@ -93,7 +93,9 @@ def _read_once(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
 
 def classify_stores(answers: Mapping[str, Answer]) -> StoreStatuses:
     """Sort the stores into members, empty stores and silent stores, by their answers to a read of ``format``."""
-    members, uninitialised, silent = {}, [], {}
+    members = {}
+    uninitialised = []
+    silent = {}
     for store, answer in answers.items():
         if isinstance(answer, bytes):
             try:

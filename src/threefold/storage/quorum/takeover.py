@@ -52,14 +52,17 @@ def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
     if head is None or head.entry is None:
         return None
     window = window_of(head.entry)
+    judge = partial(seal_or_adopt, window=window)
+    barrier = partial(_seal_ahead, window=window)
     try:
-        found = yield from walk(scope, head, partial(seal_or_adopt, window=window), partial(_seal_ahead, window=window))
+        found = yield from walk(scope, head, judge, barrier)
         yield from _check_log_end(scope, head.epoch, found, window)
     except SupersededError:
         raise Fenced(f"a higher epoch than {epoch} is in use") from None
     except Refused:
         # The leader of a higher epoch may have moved these entries into segments of a new timeline.
-        if (yield from highest_claim(scope, copies=1)) > epoch:
+        highest = yield from highest_claim(scope, copies=1)
+        if highest > epoch:
             raise Fenced(f"a higher epoch than {epoch} was claimed during the take-over") from None
         raise
     return found
@@ -89,25 +92,34 @@ def seal_or_adopt(scope: Scope, view: SlotView, window: int = WINDOW) -> Procedu
     an exception, and is retried: it is unknown whether the epoch started, so this would mean giving up everything that
     the epoch has confirmed.
     """
-    seal = scope.codec.encode(Header(ObjectKind.SEAL, view.epoch, view.slot, scope.writer)).body
-    contested, damaged_reads = False, 0
+    seal = _seal_for(scope, view)
+    contested = False
+    damaged_reads = 0
     while view.entry is None and len(view.seals) < QUORUM:
         if contested:
             yield Pause(RETRY_PAUSE_S)
-        yield from put(scope, view, seal, [s for s in scope.stores if s not in view.seals], wait_for_all=contested)
+        # A seal and an entry compete for the same key. Where the entry was first, `put` reads it into the view.
+        unsealed = [store for store in scope.stores if store not in view.seals]
+        yield from put(scope, view, seal, unsealed, wait_for_all=contested)
         contested = True
-        damaged_reads += view.slot > 0 and view.may_be_sent_again(scope)
+        if view.slot > 0 and view.may_be_sent_again(scope):
+            damaged_reads += 1
         if damaged_reads >= _MIN_DAMAGED_READS:
             return
-    if view.entry is not None and contested and view.slot > 0:
+    entry_came_first = contested and view.entry is not None
+    if entry_came_first and view.slot > 0:
         # The old leader is still appending. A seal at a higher slot stops it; a fast one needs `_seal_ahead`.
         ahead = SlotView(view.epoch, view.slot + 2 * window)
-        barrier = scope.codec.encode(Header(ObjectKind.SEAL, ahead.epoch, ahead.slot, scope.writer)).body
-        yield from put(scope, ahead, barrier, scope.stores)
+        yield from put(scope, ahead, _seal_for(scope, ahead), scope.stores)
     if view.slot == 0:
         check_membership(scope, view)  # checked before copying: a membership change must stay on the remaining stores
     if view.entry is not None:
         yield from _copy_to_quorum(scope, view, view.entry.body)
+
+
+def _seal_for(scope: Scope, view: SlotView) -> bytes:
+    """Return the stored bytes of this writer's seal for a slot."""
+    return scope.codec.encode(Header(ObjectKind.SEAL, view.epoch, view.slot, scope.writer)).body
 
 
 def _seal_ahead(scope: Scope, epoch: int, slot: int, window: int) -> Procedure[int]:
@@ -120,9 +132,8 @@ def _seal_ahead(scope: Scope, epoch: int, slot: int, window: int) -> Procedure[i
     while True:
         (ahead,) = yield from read_slots(scope, epoch, [slot + distance])
         if ahead.entry is None and ahead.vacant() >= QUORUM:
-            seal = scope.codec.encode(Header(ObjectKind.SEAL, epoch, ahead.slot, scope.writer)).body
-            yield from put(scope, ahead, seal, scope.stores)
-        if ahead.entry is None:
+            yield from put(scope, ahead, _seal_for(scope, ahead), scope.stores)
+        if ahead.entry is None:  # `put` finds an entry if the old leader was faster
             return ahead.slot
         distance *= 2
 
@@ -149,17 +160,8 @@ def _check_log_end(scope: Scope, epoch: int, found: LogState, window: int) -> Pr
     A writer has at most ``window`` unsettled slots. So if the log ends with slot 100 and the window is 8, an entry in
     slot 109 means that slot 101 was settled, and ending the log there would lose confirmed changes.
     """
-    last = max((e.header.slot for e in found.recent if e.header.epoch == epoch), default=0)
-    after = object_keys.slot_key(epoch, last + window)
-    requests = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)
-    answers: Answers = yield FanOut(requests, partial(listed, scope.decisive), GRACE_S)
-    suspects = [
-        Read(store, beyond.key)
-        for place, store in enumerate(scope.stores)
-        if isinstance(page := answers.get(place), Page)
-        for beyond in page.objects
-        if beyond.size > SEAL_BYTES
-    ]
+    last = found.last_recent_slot(epoch)
+    suspects = yield from _listed_entries_after(scope, epoch, last + window)
     while suspects:
         answers = yield FanOut(tuple(suspects))
         for place, request in enumerate(suspects):
@@ -169,6 +171,19 @@ def _check_log_end(scope: Scope, epoch: int, found: LogState, window: int) -> Pr
                     f"{request.store} holds {request.key}, beyond the end of its epoch at slot {last}",
                     hint="nothing was truncated; do not change any of the three stores, and report this as a bug",
                 )
-        suspects = [r for place, r in enumerate(suspects) if isinstance(answers.get(place), Unknown)]
+        suspects = [read for place, read in enumerate(suspects) if isinstance(answers.get(place), Unknown)]
         if suspects:
             yield Pause(RETRY_PAUSE_S)
+
+
+def _listed_entries_after(scope: Scope, epoch: int, slot: int) -> Procedure[list[Read]]:
+    """List the slots of an epoch after ``slot``, and return a read for each object that is too large for a seal."""
+    after = object_keys.slot_key(epoch, slot)
+    requests = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)
+    answers: Answers = yield FanOut(requests, partial(listed, scope.decisive), GRACE_S)
+    reads = []
+    for place, store in enumerate(scope.stores):
+        page = answers.get(place)
+        if isinstance(page, Page):
+            reads += [Read(store, each.key) for each in page.objects if each.size > SEAL_BYTES]
+    return reads

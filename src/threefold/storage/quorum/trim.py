@@ -34,19 +34,24 @@ def trim(scope: Scope, spans: History, epoch: int, covered: tuple[int, int]) -> 
     kept: they contain seals, or entries that are not part of the log. Returns the number of entries whose deletion was
     requested, added up over the stores.
     """
+    covered_epoch, covered_slot = covered
     epochs = [span.epoch for span in spans] + [epoch]
     last_slots = {span.epoch: span.last_slot for span in spans}
     keep_starts = set(epochs[-_MIN_SLOT_ZEROS:])
     requested = 0
     for lower in epochs:
-        if lower > covered[0]:
+        if lower > covered_epoch:
             break
         first = 1 if lower in keep_starts else 0
-        below = covered[1] if lower == covered[0] else last_slots[lower] + 1
+        if lower == covered_epoch:
+            below = covered_slot
+            below_bundle = below // scope.bundle_slots
+        else:
+            below = last_slots[lower] + 1
+            below_bundle = below // scope.bundle_slots + 1  # the epoch's last, incomplete bundle is covered too
         for store in scope.stores:
             requested += yield from _trim_epoch(store, lower, first, below)
-            # The last, incomplete bundle of an epoch that is covered completely is deleted, too.
-            yield from _trim_bundles(store, lower, below // scope.bundle_slots + (lower < covered[0]), below)
+            yield from _trim_bundles(store, lower, below_bundle, below)
     return requested
 
 
@@ -55,7 +60,8 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int
 
     Returns the number of entries whose deletion was requested.
     """
-    after, requested = "", 0
+    after = ""
+    requested = 0
     while True:
         answers: Answers = yield FanOut((List(store, object_keys.log_prefix(epoch), after),))
         page = answers.get(0)
@@ -71,7 +77,8 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int
             requested += len(covered_keys)
             yield FanOut((Delete(store, covered_keys),))
         after = page.objects[-1].key
-        if page.last or (slots[-1][0] or 0) >= below:
+        last_listed_slot = slots[-1][0] or 0
+        if page.last or last_listed_slot >= below:
             return requested
 
 
@@ -80,7 +87,8 @@ def _trim_bundles(store: str, epoch: int, below_number: int, below_slot: int) ->
 
     def is_covered(key: str) -> bool:
         if (short := object_keys.short_bundle_of(key)) is not None:
-            return short[1].stop <= below_slot
+            _, slots = short
+            return slots.stop <= below_slot
         number = object_keys.last_number(key)
         return number is not None and number < below_number
 

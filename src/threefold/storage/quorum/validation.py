@@ -69,7 +69,9 @@ def entry_filter(spans: History, epoch: int, settled_slot: Callable[[], int]) ->
 
     def counts(of_epoch: int, slot: int) -> bool:
         """Decide whether the entry in this slot of this epoch is part of the log."""
-        return slot <= (settled_slot() if of_epoch == epoch else last_slots.get(of_epoch, -1))
+        if of_epoch == epoch:
+            return slot <= settled_slot()
+        return slot <= last_slots.get(of_epoch, -1)
 
     return counts
 

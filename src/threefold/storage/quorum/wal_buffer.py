@@ -20,7 +20,8 @@ class WalBuffer:
     def take(self, limit: int) -> bytes:
         """Remove and return the oldest bytes, at most ``limit``."""
         if self.size <= limit:
-            taken, self.pieces = self.pieces, deque()
+            taken = self.pieces
+            self.pieces = deque()
         else:
             taken = deque()
             while len(self.pieces[0]) <= limit:

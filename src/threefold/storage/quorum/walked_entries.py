@@ -20,7 +20,7 @@ from threefold.storage.quorum.history import (
     History,
     Span,
 )
-from threefold.storage.quorum.objects import LogObject
+from threefold.storage.quorum.objects import Header, LogObject
 from threefold.storage.quorum.requests import Pause, Procedure
 from threefold.storage.quorum.segments import RETRY_PAUSE_S, SegmentAt
 from threefold.storage.quorum.slot_view import Keep, Scope, SlotView, confirm_vacant
@@ -50,7 +50,8 @@ class TrimmedError(Exception):
     def __init__(self, damage: str = "", *, missing: str = "") -> None:
         """Record what the walk reports if no trim explains the slot: its damaged copies, or its missing key."""
         super().__init__()
-        self.damage, self.missing = damage, missing
+        self.damage = damage
+        self.missing = missing
 
 
 @dataclass(slots=True)
@@ -77,21 +78,26 @@ class WalkedEntries:
         Raises Refused if the entry does not continue the previous one of its epoch.
         """
         self.damaged += [(store, view.key) for store in sorted(view.damaged)]
-        before = self.recent[-1] if self.recent else None
         header = entry.header
-        if before is not None and header.epoch == before.header.epoch:
-            if header.link != before.digest or header.start != before.header.end:
-                raise Refused(
-                    f"slot {header.slot} of epoch {header.epoch} does not continue the previous slot",
-                    hint="the log contradicts itself; leave all three stores unchanged, and report this as a bug",
-                )
-            if header.timeline != before.header.timeline:
-                raise Refused(f"epoch {header.epoch} contains two timelines", hint="report this as a bug")
+        if self.recent and self.recent[-1].header.epoch == header.epoch:
+            _check_continues(self.recent[-1], header)
         if self.keeps is not Keep.ALL and header.slot > 0:
-            entry = LogObject(header, entry.payload if self.keeps is Keep.WAL else b"", b"", entry.digest)
+            payload = entry.payload if self.keeps is Keep.WAL else b""
+            entry = LogObject(header, payload, b"", entry.digest)
         self.recent.append(entry)
         if self.tail or not placed:
             self.tail.append(entry)
+
+
+def _check_continues(before: LogObject, header: Header) -> None:
+    """Raise Refused unless the entry with this header follows ``before``, the previous entry of its epoch."""
+    if header.link != before.digest or header.start != before.header.end:
+        raise Refused(
+            f"slot {header.slot} of epoch {header.epoch} does not continue the previous slot",
+            hint="the log contradicts itself; leave all three stores unchanged, and report this as a bug",
+        )
+    if header.timeline != before.header.timeline:
+        raise Refused(f"epoch {header.epoch} contains two timelines", hint="report this as a bug")
 
 
 def take_up_to_head(
@@ -99,7 +105,8 @@ def take_up_to_head(
 ) -> Procedure[None]:
     """Add to ``path`` the entries of finished epochs after ``segment``, and then ``head``, the newest slot 0."""
     yield from take_finished_epochs(scope, history, segment, path)
-    if head.entry is not None and (head.epoch, 0) >= (segment.position if segment else (0, 0)):
+    is_in_segments = segment is not None and (head.epoch, 0) < segment.position
+    if head.entry is not None and not is_in_segments:
         path.take(head, head.entry, placed=len(head.copies) >= scope.decisive)
 
 
@@ -112,20 +119,28 @@ def take_finished_epochs(
     """
     epoch, slot = segment.position if segment else (0, 0)
     for span in history:
-        if span.epoch < epoch:
-            continue
-        following = take_cached(scope, span.epoch, slot if span.epoch == epoch else 0, span.last_slot, path)
-        if following == 0:
-            yield from _take_required_slots(scope, span, range(1), path)
-            following = 1
-        stride = _STRIDE if scope.keeps is Keep.ALL else _LEAN_STRIDE
-        while following <= span.last_slot:
-            following = yield from take_bundled(scope, span.epoch, following, span.last_slot, path)
-            stop = min(bundle_end(scope, following), span.last_slot + 1)
-            while following < stop:
-                slots = range(following, min(following + stride, stop))
-                views = yield from _take_required_slots(scope, span, slots, path)
-                following, stride = slots.stop, next_stride(scope, stride, views)
+        if span.epoch == epoch:
+            yield from _take_span(scope, span, slot, path)
+        elif span.epoch > epoch:
+            yield from _take_span(scope, span, 0, path)
+
+
+def _take_span(scope: Scope, span: Span, first: int, path: WalkedEntries) -> Procedure[None]:
+    """Add to ``path`` the entries of one finished epoch, from the slot ``first`` on. Raises TrimmedError."""
+    following = take_cached(scope, span.epoch, first, span.last_slot, path)
+    if following == 0:  # slot 0 is in no bundle
+        yield from _take_required_slots(scope, span, range(1), path)
+        following = 1
+    stride = _STRIDE if scope.keeps is Keep.ALL else _LEAN_STRIDE
+    while following <= span.last_slot:
+        following = yield from take_bundled(scope, span.epoch, following, span.last_slot, path)
+        # This bundle is missing or incomplete. Its slots are read singly, and then the next bundle is tried.
+        stop = min(bundle_end(scope, following), span.last_slot + 1)
+        while following < stop:
+            slots = range(following, min(following + stride, stop))
+            views = yield from _take_required_slots(scope, span, slots, path)
+            following = slots.stop
+            stride = next_stride(scope, stride, views)
 
 
 def cache_settled(scope: Scope, segment: SegmentAt | None, path: WalkedEntries) -> None:
@@ -157,7 +172,9 @@ def take_bundled(scope: Scope, epoch: int, slot: int, last: int | None, path: Wa
     while True:
         first = slot // scope.bundle_slots
         numbers = [n for n in range(first, first + at_once) if last is None or n * scope.bundle_slots <= last]
-        found = (yield from read_bundles(scope, epoch, numbers)) if numbers else {}
+        if not numbers:
+            return slot
+        found = yield from read_bundles(scope, epoch, numbers)
         for number in numbers:
             stop = bundle_end(scope, slot)
             for entry in found.get(number, ()):
@@ -166,10 +183,10 @@ def take_bundled(scope: Scope, epoch: int, slot: int, last: int | None, path: Wa
                     slot += 1
             if slot < stop:
                 return slot
-        if not numbers:
-            return slot
-        received = len(scope.stores) * sum(len(entry.body) for entries in found.values() for entry in entries)
-        at_once = min(2 * at_once, _BUNDLES_AT_ONCE_MAX) if 2 * received <= _STRIDE_BYTES else _BUNDLES_AT_ONCE
+        bundled_bytes = sum(len(entry.body) for entries in found.values() for entry in entries)
+        received = len(scope.stores) * bundled_bytes  # each store sends its copy
+        may_double = 2 * received <= _STRIDE_BYTES
+        at_once = min(2 * at_once, _BUNDLES_AT_ONCE_MAX) if may_double else _BUNDLES_AT_ONCE
 
 
 def bundle_end(scope: Scope, slot: int) -> int:
@@ -188,7 +205,8 @@ def _take_required_slots(scope: Scope, span: Span, slots: range, path: WalkedEnt
         for view in (yield from path.slots.read(scope, span.epoch, waiting)):
             views[view.slot] = view
             if view.entry is None and view.vacant() >= scope.decisive:
-                view.update_from((yield from confirm_vacant(scope, view)))
+                confirmed = yield from confirm_vacant(scope, view)
+                view.update_from(confirmed)
         for slot in waiting:
             view = views[slot]
             if view.is_unrecoverable(scope):
@@ -229,7 +247,8 @@ def _next_lean_stride(stride: int, entries: Sequence[LogObject]) -> int:
         return stride
     fitting = _LEAN_STRIDE_BYTES * len(entries) // sum(len(each.body) for each in entries)
     has_much_wal = sum(len(each.payload) for each in entries) > _LEAN_STRIDE_BYTES  # it may compress well
-    return max(min(fitting, 2 * stride, _STRIDE if has_much_wal else _STRIDE_MAX), _LEAN_STRIDE)
+    max_stride = _STRIDE if has_much_wal else _STRIDE_MAX
+    return max(min(fitting, 2 * stride, max_stride), _LEAN_STRIDE)
 
 
 def next_stride(scope: Scope, stride: int, views: Sequence[SlotView]) -> int:
@@ -242,4 +261,6 @@ def next_stride(scope: Scope, stride: int, views: Sequence[SlotView]) -> int:
     received = sum(len(view.entry.body) * len(view.copies) for view in views if view.entry is not None)
     if received > _STRIDE_BYTES:
         return max(stride // 2, _STRIDE)
-    return min(max(stride * 2, _STRIDE), _STRIDE_MAX) if 2 * received <= _STRIDE_BYTES else stride
+    if 2 * received > _STRIDE_BYTES:
+        return stride
+    return min(max(stride * 2, _STRIDE), _STRIDE_MAX)
