@@ -132,7 +132,8 @@ class Catalogue:
 
     def incomplete(self, moment: Moment) -> str:
         """Return a sentence that says why files may be missing at this moment, or "" if there is no such reason."""
-        lines, name = Lineage(self.summary.branches, moment).lines, self.stores.name
+        lines = Lineage(self.summary.branches, moment).lines
+        name = self.stores.name
         for key, healed_us in self.summary.lost.items():
             if not healed_us or _is_before(moment, healed_us):
                 return f"the stores have lost {key}, which held changes of {name}"
@@ -162,10 +163,14 @@ class Catalogue:
         included if it may precede the moment, and any other path only at the end of the log.
         """
         lines = (line for line in Lineage(self.summary.branches, moment).lines if line in self.summary.completeness)
-        if (state := self.summary.completeness.get(next(lines, 0))) is None:
+        newest_line = next(lines, 0)
+        state = self.summary.completeness.get(newest_line)
+        if state is None:
             return []
         paths = self.summary.unstored.get(state.line, ())
-        return [each for each in paths if (state.up_to < moment.end if each.pending else moment.at is None)]
+        pending_may_precede = state.up_to < moment.end
+        is_end_of_log = moment.at is None
+        return [each for each in paths if (pending_may_precede if each.pending else is_end_of_log)]
 
     def unseen_period(self, version: Version) -> Notice | None:
         """Return the period without an agent after which a scan found this version, or None if there is none.
@@ -177,7 +182,9 @@ class Catalogue:
         if self._unseen is None:
             self._unseen = {each.run: each for each in self.summary.notices.values() if each.kind == NoticeKind.UNSEEN}
         period = self._unseen.get(version.run)
-        return period if period and version.changed_us <= period.until_us else None
+        if period and version.changed_us <= period.until_us:
+            return period
+        return None
 
     def place(self, name: bytes) -> Place:
         """Return where the chunk with this name is stored. Raises NotFound if the stores have lost it."""
@@ -290,9 +297,12 @@ class Catalogue:
         self._pieces |= {first + row[1] for row in (*manifest.version_pieces, *manifest.chunk_pieces)}
         async for piece in self._read_pieces(manifest, manifest.version_pieces):
             await asyncio.to_thread(self.table.add, piece)
-        async for piece in self._read_pieces(manifest, manifest.chunk_pieces if self._chunks else ()):
+        chunk_pieces = manifest.chunk_pieces if self._chunks else ()
+        async for piece in self._read_pieces(manifest, chunk_pieces):
             rows = objects.unpack_rows(piece)
-            await asyncio.to_thread(self.table.add_chunks, _shifted(rows, first) if first else rows)
+            # A row names its container by its place in the manifest, and ours come after the earlier ones.
+            shifted = _shifted(rows, first) if first else rows
+            await asyncio.to_thread(self.table.add_chunks, shifted)
 
     async def _read_pieces(self, manifest: Manifest, rows: Sequence[ChunkRow]) -> AsyncIterator[bytes]:
         """Download these pieces of a manifest, a few at a time, and yield them in order. Raises LostListError."""
@@ -346,7 +356,8 @@ class Catalogue:
         if slot.entry is None:
             self.summary.lost.setdefault(object_keys.slot_key(self.stores.name, slot.run, slot.slot), 0)
         self.summary.add(slot.run, slot.slot, entry)
-        self.entries, self._unseen = self.entries + 1, None
+        self.entries = self.entries + 1
+        self._unseen = None
         while self.tail and _settles(slot, self.tail[0]):
             self.tail.popleft()
         self.tail.append(slot)
@@ -373,7 +384,8 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] |
             if found := await stores.copies(key, objects.decode_manifest):
                 return number, found[0]
         # A manifest that was claimed since may have replaced the absent ones.
-        before, claim = claim, await stores.newest(object_keys.CLAIMS, claim)
+        before = claim
+        claim = await stores.newest(object_keys.CLAIMS, claim)
         if claim == before:
             break
     return None

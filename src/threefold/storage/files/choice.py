@@ -172,19 +172,30 @@ def new_branch(branches: Mapping[int, Branch], moment: Moment, run: int = NO_LIM
         parent = max(ancestors or earlier, default=0)
         limit = left_at.get(timeline_of(parent), min(left_at.values()))
         return Branch(moment.line, run, parent, limit, began_us, recovery=recovery)
+    return _branch_of_recovery(branches, moment, last, run, began_us)
+
+
+def _branch_of_recovery(
+    branches: Mapping[int, Branch], moment: Moment, last: Recovery, run: int, began_us: int
+) -> Branch:
+    """Return the branch of a server on which no agent has run since its ``last`` recovery: it has that one's files."""
     forks = [(timeline, int(at)) for timeline, at in moment.forks if timeline < last.timeline]
     origin = replace(last.moment, recovered_at=last.made_at)
     if origin.line not in branches:  # no agent ran there, so its own history decides what it had
         older = tuple(each for each in forks if each[0] < origin.timeline)
         origin = replace(origin, forks=older, recoveries=moment.recoveries[:-1])
     parent = next(iter(Lineage(branches, origin).lines), 0)
-    return Branch(moment.line, run, parent, forks[-1][1], began_us, origin, recovery)
+    _, fork = forks[-1]
+    return Branch(moment.line, run, parent, fork, began_us, origin, last.server)
 
 
 def is_visible(limits: Limits, run: int, line: int, after: int, before: int, watched: bool) -> bool:
     """Decide whether a version with these fields of `Version` is on one of the lines, and within its ``limits``."""
     ends = limits.get(line)
-    return ends is not None and after <= ends[0] and run < ends[1] and (watched or before <= ends[2])
+    if ends is None:
+        return False
+    max_after, hidden_run, max_scanned_before = ends
+    return after <= max_after and run < hidden_run and (watched or before <= max_scanned_before)
 
 
 class Lineage:
@@ -201,17 +212,22 @@ class Lineage:
         self.limits = {own.line: (NO_LIMIT, NO_LIMIT, NO_LIMIT)} if own else {}
         child = own or new_branch(branches, moment)
         limit = hidden = scanned = NO_LIMIT
-        while child.origin is None and (branch := branches.get(child.parent)):
-            limit, hidden = min(limit, child.limit), min(hidden, child.first_run)
+        while child.origin is None and child.parent in branches:
+            branch = branches[child.parent]
+            limit = min(limit, child.limit)
+            hidden = min(hidden, child.first_run)
             if part_of(branch.line) < part_of(child.line) and timeline_of(branch.line) != timeline_of(child.line):
                 # That history was abandoned after the last common commit, and so was what its scans found later.
-                limit, scanned = min(limit, child.limit - 1), min(scanned, child.limit)
+                limit = min(limit, child.limit - 1)
+                scanned = min(scanned, child.limit)
             self.limits[branch.line] = limit, hidden, scanned
             child = branch
         self._oldest = child
         earlier = {line: each for line, each in branches.items() if each.first_run < child.first_run}
         self._recovered = Chooser(earlier, child.origin) if child.origin else None
-        self.lines: list[int] = [*self.limits, *(self._recovered.lineage.lines if self._recovered else ())]
+        self.lines: list[int] = list(self.limits)
+        if self._recovered is not None:
+            self.lines += self._recovered.lineage.lines
 
     @property
     def has_recovery(self) -> bool:
@@ -287,7 +303,9 @@ class Chooser:
         if moment.recovered_at is None or self._committed_at is None:
             return False
         is_needed = version.after < moment.committed and (version.watched or version.before <= moment.end)
-        return not is_needed and self._committed_at < microseconds(moment.recovered_at) < version.changed_us
+        if is_needed:
+            return False
+        return self._committed_at < microseconds(moment.recovered_at) < version.changed_us
 
     def _count_happened(self, history: Sequence[Version]) -> int:
         """Count a path's visible versions up to the last one that was made before the moment."""
@@ -307,11 +325,14 @@ class Chooser:
             return Chosen(contents[-1], Why.DELETED_SHORTLY_BEFORE)
         if late := self._appeared(history[count:], versions):
             return Chosen(late, Why.APPEARED_SHORTLY_AFTER)
-        return Chosen(contents[-1], Why.DELETED) if contents and deleted else None
+        if contents and deleted:
+            return Chosen(contents[-1], Why.DELETED)
+        return None
 
     def _has_happened(self, version: Version) -> bool:
         """Decide whether the change that a version records was made before the moment, by its position and its time."""
         if version.after < self._moment.committed:
+            # A scan's position can be long before the change, so its estimated time has to agree.
             return version.watched or version.changed_us - _CLOCK_ERROR_US <= self._at
         margin = _CLOCK_ERROR_US if self._moment.committed else 0
         return version.after <= self._moment.end and version.changed_us + margin <= self._at
@@ -322,7 +343,8 @@ class Chooser:
         It is CHANGED_AFTER_LAST_COMMIT if other content was replaced after the last replayed commit, and otherwise
         CURRENT.
         """
-        last, committed = contents[-1], self._moment.committed
+        last = contents[-1]
+        committed = self._moment.committed
         if committed and last.after >= committed:
             before = [each for each in contents if each.after < committed]
             if before and before[-1].data != last.data:
@@ -359,7 +381,8 @@ class Chooser:
         if scanned != NO_LIMIT:  # no agent has run since a recovery to an earlier point, which gave these files too
             found = [v for v in versions if v.line == self._own_line and v.after <= limit < v.before]
             return next((each for each in found[:1] if each.kind and not each.watched), None)
-        until = (self._committed_at if self._moment.at is None else self._at) + SHORTLY_US
+        target_us = self._committed_at if self._moment.at is None else self._at
+        until = target_us + SHORTLY_US
         # Beyond the position where the line was left, too: the agent may have received more WAL than the stores.
         own = [each for each in versions if each.line == self._own_line and each.after >= self._moment.committed]
         return next((each for each in reversed(own) if each.kind and each.changed_us <= until), None)
@@ -371,12 +394,14 @@ def as_tree(chosen: Iterable[Chosen]) -> Iterator[Chosen]:
     Such a version is an extra file of a folder that was replaced: if the folder ``a`` has become a file, a recently
     deleted ``a/b`` cannot be restored as well.
     """
-    leaf: bytes | None = None
+    leaf: bytes | None = None  # the prefix of all paths below the last version, unless that is a folder
     for each in chosen:
         path = each.version.path
-        if leaf is None or not path.startswith(leaf):
-            leaf = None if each.version.kind is Kind.FOLDER else path + b"/" if path else b""
-            yield each
+        if leaf is not None and path.startswith(leaf):
+            continue
+        below = path + b"/" if path else b""
+        leaf = None if each.version.kind is Kind.FOLDER else below
+        yield each
 
 
 class Retention:
@@ -395,14 +420,16 @@ class Retention:
         moments = [Moment(part_of(line), timeline_of(line)) for line in branches if line >= first]
         self._lineages = [Lineage(branches, moment) for moment in moments]
         # A line on which no agent has run has no lineage here, and may inherit versions from within a gap.
-        self.gaps = [each for each in horizon.gaps if each.later_lines <= branches.keys()] if horizon else []
+        gaps = horizon.gaps if horizon else ()
+        self.gaps = [each for each in gaps if each.later_lines <= branches.keys()]
 
     def kept(self, versions: Sequence[Version]) -> list[Version]:
         """Return those of one path's ``versions``, in the order of the journal, that a kept recovery point can need."""
         histories = [self._from_horizon(lineage.visible(versions)) for lineage in self._lineages]
         needed = {_identity(each) for history in histories for each in history}
         found = [each for each in versions if _identity(each) in needed]
-        if len(found) < len(versions) and not all(map(partial(_still_gives, found), self._lineages, histories)):
+        drops_some = len(found) < len(versions)
+        if drops_some and not all(map(partial(_still_gives, found), self._lineages, histories)):
             found = list(versions)
         while found and not found[0].kind:  # a deletion with nothing before it hides nothing
             del found[0]
@@ -412,8 +439,9 @@ class Retention:
         """Return a path's versions in one history, from the last one that is older than the horizon on."""
         old = (at for at, each in enumerate(history) if each.before < self._lsn and each.changed_us < self._time)
         history = history[max(old, default=0) :]
-        for gap in self.gaps if len(history) > 1 else ():
-            history = _without_gap(history, gap)
+        if len(history) > 1:
+            for gap in self.gaps:
+                history = _without_gap(history, gap)
         return history
 
 
@@ -421,14 +449,13 @@ def _without_gap(history: list[Version], gap: Gap) -> list[Version]:
     """Return a path's versions without those that were made and replaced within a gap, clear of both its ends."""
     since = microseconds(gap.since) + SHORTLY_US
     until = microseconds(gap.until) - SHORTLY_US
-    inside = [
-        at
-        for at, each in enumerate(history)
-        if each.line == gap.line
-        and gap.after < each.after
-        and each.before < gap.before
-        and since < each.changed_us < until
-    ]
+
+    def is_inside(version: Version) -> bool:
+        """Decide whether both the position and the time of a version are within the gap."""
+        is_between_positions = gap.after < version.after and version.before < gap.before
+        return version.line == gap.line and is_between_positions and since < version.changed_us < until
+
+    inside = [at for at, each in enumerate(history) if is_inside(each)]
     replaced = set(inside[:-1])
     # A deleted path can be restored with its last content. That of an old copy must not be taken for it.
     contents = [at for at in range(max(inside, default=-1) + 1) if history[at].kind]

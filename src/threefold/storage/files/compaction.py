@@ -70,15 +70,17 @@ async def compact(
         async with open_catalogue(stores, settled=True) as catalogue:
             dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
             moving = await asyncio.to_thread(_to_move, catalogue, repack=repack)
-            newest = await stores.newest(object_keys.CLAIMS) == catalogue.manifest_number
-            if dry_run or (newest and not (dropped or moving or catalogue.entries)):
+            is_newest = await stores.newest(object_keys.CLAIMS) == catalogue.manifest_number
+            would_change = dropped or moving or catalogue.entries
+            if dry_run or (is_newest and not would_change):
                 return Compacted(catalogue.manifest_number, False, dropped, sum(moving.values()))
     number = await stores.claim(object_keys.CLAIMS)
     try:
         async with open_catalogue(stores, settled=True, salvage=salvage) as catalogue:
             dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
             moving = await asyncio.to_thread(_to_move, catalogue, repack=repack)
-            await _publish(catalogue, number, await _write(catalogue, number, moving), horizon)
+            written = await _write(catalogue, number, moving)
+            await _publish(catalogue, number, written, horizon)
     finally:
         await stores.close()
     return Compacted(number, True, dropped, sum(moving.values()))
@@ -88,7 +90,9 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
     """Remove from the catalogue the versions, chunks and notices that have expired, and count those versions."""
     if horizon is None:
         return 0
-    table, retention, dropped = catalogue.table, Retention(catalogue.summary.branches, horizon), 0
+    table = catalogue.table
+    retention = Retention(catalogue.summary.branches, horizon)
+    dropped = 0
     table.query("CREATE TABLE used (name BLOB)")
     for key, records in table.walk():
         kept = retention.kept(list(map(versions.decode, dict.fromkeys(records))))
@@ -98,7 +102,8 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
             table.add(b"".join(map(versions.encode, kept)))
         table.write("INSERT INTO used VALUES (?)", [(name,) for each in kept for name in each.chunks])
     table.query("DELETE FROM chunks WHERE name NOT IN used")
-    notices, horizon_us = catalogue.summary.notices, versions.microseconds(horizon.time)
+    notices = catalogue.summary.notices
+    horizon_us = versions.microseconds(horizon.time)
     for each in [
         each for each in notices.values() if 0 < each.until_us < horizon_us and each.kind != NoticeKind.UNSEEN
     ]:
@@ -135,12 +140,14 @@ def _to_move(catalogue: Catalogue, *, repack: bool) -> dict[int, int]:
     These are all entries of the journal that hold content, and with ``repack`` also sparse and small packs.
     """
     statement = "SELECT container, sum(stored + ?) FROM chunks GROUP BY container"
-    live, containers = dict(catalogue.table.query(statement, RECORD_BYTES)), catalogue.containers
+    live = dict(catalogue.table.query(statement, RECORD_BYTES))
+    containers = catalogue.containers
     moving = {at for at in live if containers[at].base}
     if repack:
         moving |= {at for at in live if live[at] < _SPARSE_SHARE * (containers[at].size - 100)}
         small = {at for at in live if containers[at].size < PACK_BYTES // 4}
-        moving |= small if len(small) >= _SMALL_PACKS else set()
+        if len(small) >= _SMALL_PACKS:
+            moving |= small
     return {at: live[at] for at in sorted(moving)}
 
 
@@ -149,7 +156,8 @@ async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> 
 
     The packs hold the chunks of the containers ``moving``, and the pieces of the lists of versions and chunks.
     """
-    stores, indexes = catalogue.stores, count()
+    stores = catalogue.stores
+    indexes = count()
 
     def new_id() -> str:
         """Return the id for the next pack that this compaction writes."""
@@ -170,7 +178,8 @@ async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> 
 
 async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -> None:
     """Copy the live chunks of these containers into new packs. A chunk that is lost keeps its place."""
-    stores, table = catalogue.stores, catalogue.table
+    stores = catalogue.stores
+    table = catalogue.table
     packer.containers = catalogue.containers
     await asyncio.to_thread(table.query, "CREATE INDEX places ON chunks (container, offset)")
 
@@ -271,7 +280,8 @@ async def _publish(catalogue: Catalogue, number: int, manifest: Manifest, horizo
 
 async def _has_new_branch(catalogue: Catalogue) -> bool:
     """Decide whether a run that the catalogue does not have yet has begun a branch, which may inherit old versions."""
-    stores, summary = catalogue.stores, catalogue.summary
+    stores = catalogue.stores
+    summary = catalogue.summary
     for run in range(summary.run + 1, await stores.newest(object_keys.RUNS, summary.run) + 1):
         found = await stores.copies(object_keys.slot_key(stores.name, run, 0), objects.decode_slot, wanted=QUORUM)
         if any(isinstance(each, objects.Entry) and each.branches for each in found):
@@ -286,15 +296,18 @@ async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: N
     key of each entry that no store has intact. Raises Unavailable or Damaged.
     """
     number, manifest = await newer_manifest(stores, 0) or (0, Manifest(objects.Summary(), (), (), ()))
-    found = {object_keys.numbered(object_keys.MANIFESTS, stores.name, number): 0} if number else {}
+    found: dict[str, int] = {}
+    if number:
+        found[object_keys.numbered(object_keys.MANIFESTS, stores.name, number)] = 0
     containers = list(manifest.containers)
     async for each in read_journal(stores, manifest.summary.run, manifest.summary.count, thorough=True):
         key = object_keys.slot_key(stores.name, each.run, each.slot)
         found[key] = 0
         if each.entry is None:
             on_lost(key)
-        rows = objects.unpack_rows(each.entry.chunks) if each.entry else ()
-        containers += [each.entry.containers[at] for at in {row[1] for row in rows} if each.entry]
+            continue
+        used = {row[1] for row in objects.unpack_rows(each.entry.chunks)}
+        containers += [each.entry.containers[at] for at in used]
     return found | {each.key: each.base + each.size for each in containers}
 
 
@@ -327,11 +340,12 @@ def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.Summary) 
     ``covered`` is the manifest's summary. Claims stay. So do the slots after the end of a run, because one of them is
     its seal (invariant 4). A manifest that was set aside stays, with every pack that it may name.
     """
-    aside = set_aside(covered) if key.kind != object_keys.JOURNAL else []
+    if key.kind == object_keys.JOURNAL:
+        covered_slots = covered.count if key.number == covered.run else covered.ends.get(key.number, 0)
+        return key.index < covered_slots
+    aside = set_aside(covered)
     if aside and (key.writer == object_keys.BY_RUN or key.number <= aside[-1]):
         return False
-    if key.kind == object_keys.JOURNAL:
-        return key.index < (covered.count if key.number == covered.run else covered.ends.get(key.number, 0))
     if key.writer == object_keys.BY_RUN:
         return (key.number, key.index) < (covered.run, covered.packs)
     if key.writer == object_keys.BY_MANIFEST:

@@ -60,7 +60,11 @@ async def read_journal(stores: SetStores, run: int, count: int, *, thorough: boo
             async for each in _read_slots(stores, number, first, end):
                 first = each.slot + 1
                 yield each
-            if end is not None or not thorough or (known := await _known_end(stores, number, first)) <= first:
+            if end is not None or not thorough:
+                break
+            # The run seems to end here, but all stores may have lost this slot.
+            known = await _known_end(stores, number, first)
+            if known <= first:
                 break
             async for each in _read_slots(stores, number, first, known):
                 yield each
@@ -119,7 +123,8 @@ async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) 
                 yield found
         finally:
             await cancel_and_wait(*tasks)
-        first, parallel = slots.stop, min(2 * parallel, _PARALLEL)
+        first = slots.stop
+        parallel = min(2 * parallel, _PARALLEL)
 
 
 async def _known_end(stores: SetStores, run: int, first: int) -> int:
@@ -128,8 +133,10 @@ async def _known_end(stores: SetStores, run: int, first: int) -> int:
     The last listed entry after that slot says how many slots were on two stores. Without such an entry, the result is
     ``first``.
     """
-    listed = await stores.listed(object_keys.slot_key(stores.name, run, 0).rpartition("/")[0])
-    for slot in sorted((key.index for key in map(object_keys.parse, listed) if key), reverse=True):
-        if slot > first and (found := await copies_of(stores, run, slot)):
+    prefix, _, _ = object_keys.slot_key(stores.name, run, 0).rpartition("/")
+    listed = await stores.listed(prefix)
+    later_slots = [key.index for key in map(object_keys.parse, listed) if key and key.index > first]
+    for slot in sorted(later_slots, reverse=True):
+        if found := await copies_of(stores, run, slot):
             return found[0].settled
     return first

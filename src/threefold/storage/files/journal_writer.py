@@ -179,10 +179,13 @@ async def _seal_earlier_runs(catalogue: Catalogue, own: int) -> None:
     """
     stores = catalogue.stores
     for attempt in count():
-        head, end = catalogue.summary.run, catalogue.summary.count
+        head = catalogue.summary.run
+        end = catalogue.summary.count
         if head > own:
             raise Fenced(f"another process has taken over the files of {stores.name}")
-        slots = [(run, 0) for run in range(own - 1, head, -1)] + ([(head, end)] if head else [])
+        slots = [(run, 0) for run in range(own - 1, head, -1)]
+        if head:
+            slots.append((head, end))
         for run, slot in slots:
             if not await _seal(stores, run, slot):
                 break
@@ -226,8 +229,11 @@ async def _weak_tail(catalogue: Catalogue) -> tuple[list[Entry], tuple[int, int]
     """
     tail = [(each, each.entry) for each in catalogue.tail if each.entry]
     for at, (each, entry) in enumerate(tail):
-        if len(await copies_of(catalogue.stores, each.run, each.slot, QUORUM)) < QUORUM:
-            return [entry for _, entry in tail[at:]], (each.run, each.slot) if each.slot else entry.follows
+        copies = await copies_of(catalogue.stores, each.run, each.slot, QUORUM)
+        if len(copies) < QUORUM:
+            # Before slot 0 comes the place that its own run follows.
+            follows = (each.run, each.slot) if each.slot else entry.follows
+            return [repeated for _, repeated in tail[at:]], follows
     return [], (catalogue.summary.run, catalogue.summary.count)
 
 

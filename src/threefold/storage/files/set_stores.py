@@ -132,7 +132,8 @@ class SetStores:
         result open.
         """
         found: Copies[T] = Copies()
-        until, pause = self.clock.monotonic() + TIMEOUT_S, _PAUSES_S[0]
+        until = self.clock.monotonic() + TIMEOUT_S
+        pause = _PAUSES_S[0]
 
         def counting() -> list[T]:
             """Return the valid copies found so far that the caller's ``counts`` accepts."""
@@ -142,11 +143,14 @@ class SetStores:
             """Return how many more seconds to wait for the other stores, or None while the answers are too few."""
             if len(counting()) >= wanted:
                 return _PRESENCE_GRACE_S
-            return _ABSENCE_GRACE_S if len(found.valid) + len(found.absent) >= self.decisive else None
+            if len(found.valid) + len(found.absent) >= self.decisive:
+                return _ABSENCE_GRACE_S
+            return None
 
         while True:
             await self._ask(key, decode, found, grace)
-            is_decisive = not counting() and grace() is not None and await self._is_decisive(found)
+            seems_absent = not counting() and grace() is not None
+            is_decisive = await self._is_decisive(found) if seems_absent else False
             if counting() or is_decisive:
                 return counting()
             if is_decisive is not None and len(found.answered) == len(self.stores):
@@ -205,10 +209,10 @@ class SetStores:
                 wait = grace()
                 if wait is not None and all(hangs(self.stores[tasks[task]]) for task in pending):
                     return
-                done, pending = await asyncio.wait(
-                    pending, timeout=TIMEOUT_S if wait is None else wait, return_when=asyncio.FIRST_COMPLETED
-                )
-                if [task.result() for task in done]:
+                timeout_s = TIMEOUT_S if wait is None else wait
+                done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+                ended = [task.result() for task in done]  # this raises an unexpected error of a task
+                if ended:
                     continue
                 is_arriving = wait is None and reading and CONNECTIONS.is_downloading()  # a long header on a slow line
                 if not is_arriving:
@@ -241,7 +245,8 @@ class SetStores:
 
         ``wanted`` must be in the order of the offsets. Raises as `Reader.read` does.
         """
-        first, last = wanted[0][1], wanted[-1][1]
+        first = wanted[0][1]
+        last = wanted[-1][1]
 
         def opened(data: bytes) -> list[bytes]:
             """Verify and decrypt the wanted chunks in the range that one store has returned. Raises Damaged."""
@@ -301,8 +306,13 @@ class SetStores:
         ended = asyncio.Event()
         pending = {asyncio.create_task(self._create_on(each, copies, ended, voters)) for each in self.stores.values()}
         answers: list[Stored | KeyTaken] = []
+
+        def is_enough() -> bool:
+            """Decide whether the answers so far end the wait."""
+            return decided(answers) if decided else len(answers) >= QUORUM
+
         try:
-            while pending and not (decided(answers) if decided else len(answers) >= QUORUM):
+            while pending and not is_enough():
                 done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 answers += [answer for task in done if (answer := task.result()) is not None]
         except BaseException:
@@ -388,7 +398,8 @@ def read_groups(wanted: Sequence[tuple[bytes, Place]]) -> Iterator[Sequence[tupl
         size += place.size
         if size >= _READ_BYTES or end == len(wanted):
             yield wanted[first:end]
-            first, size = end, 0
+            first = end
+            size = 0
 
 
 async def _header(
@@ -400,10 +411,14 @@ async def _header(
     are already ``reading`` one, and gives up if ``enough`` then returns True.
     """
     start = await store.read(key, length=_FIRST_READ_BYTES)
-    if not isinstance(start, bytes) or (end := objects.header_end(key, start)) <= len(start):
+    if not isinstance(start, bytes):
+        return start
+    end = objects.header_end(key, start)
+    if end <= len(start):
         return start
     earlier = reading[:]
-    reading.extend(filter(None, [asyncio.current_task()]))
+    if (own_task := asyncio.current_task()) is not None:
+        reading.append(own_task)
     if earlier:
         await asyncio.wait(earlier, timeout=_STAGGER_S)
     if enough():

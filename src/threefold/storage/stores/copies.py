@@ -46,7 +46,9 @@ def are_arriving(stores: Collection[ObjectStore], *, awaited: bool = True) -> bo
 
 def awaited_bytes(stores: Collection[ObjectStore]) -> int:
     """Return how many bytes have yet to reach the stores before commits go on, or 0 if none are arriving."""
-    return sum(the_line().route(each).awaited_bytes for each in stores) if are_arriving(stores) else 0
+    if not are_arriving(stores):
+        return 0
+    return sum(the_line().route(each).awaited_bytes for each in stores)
 
 
 async def create_in_background(store: ObjectStore, key: str, body: bytes) -> Stored | KeyTaken | Unknown:
@@ -126,7 +128,8 @@ class OrderedCopies:
         others = [each for each in self._lacking if each is not store]
         if any(map(_stands_still, others)):
             return Need.AWAITED
-        line, now = the_line(), loop_time()
+        line = the_line()
+        now = loop_time()
         is_worth_trying = now >= self._late_at and line.route(store).could_overtake(line.route(others[0]), now)
         return Need.SPARE if is_worth_trying else Need.PAUSED
 

@@ -125,8 +125,11 @@ def not_connected(error: OSError) -> Failure:
     if isinstance(error, ssl.SSLError):
         return Failure("does not speak TLS", hint=hints.NO_TLS)
     # asyncio replaces the text of an error by the address. The errors of the resolver have negative numbers.
-    cause = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or ""
-    return Failure(SILENT if isinstance(error, TimeoutError) else _NOT_REACHED, cause=cause)
+    cause = error.strerror or ""
+    if error.errno and error.errno > 0:
+        cause = os.strerror(error.errno)
+    reason = SILENT if isinstance(error, TimeoutError) else _NOT_REACHED
+    return Failure(reason, cause=cause)
 
 
 def failure_of(error: Exception) -> Failure:
@@ -149,7 +152,8 @@ def failure_of(error: Exception) -> Failure:
         reason, hint = hints.of_connection(debug)
         reason = reason or _TRANSPORT_REASONS.get(transport[1], "closed the connection early")
         number = _OS_ERROR.search(debug)
-        return Failure(reason, hint=hint, cause=os.strerror(int(number[1])) if number else "")
+        cause = os.strerror(int(number[1])) if number else ""
+        return Failure(reason, hint=hint, cause=cause)
     for words, reason in _OTHER_REASONS.items():
         if words in text:
             return Failure(reason, 301 if "redirect" in words else 0)

@@ -47,8 +47,12 @@ class FrameStream:
         clock: Clock,
     ) -> None:
         """Prepare a stream to the store ``name``, without connecting yet. ``listener`` gets the answers."""
-        self._name, self._http, self._listener = name, http, listener
-        self._root, self._timeout_s, self._clock = root, timeout_s, clock
+        self._name = name
+        self._http = http
+        self._listener = listener
+        self._root = root
+        self._timeout_s = timeout_s
+        self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._session = self._rest = b""
@@ -60,7 +64,8 @@ class FrameStream:
         self._overdue: tuple[bytes, Deadline] | None = None  # the oldest create's tag and limit, if it takes long
         self._created_at = 0.0  # when the server has last created an object
         self._connecting: asyncio.Task[None] | None = None
-        self._retry_at, self._retry_s = 0.0, _RETRY_FIRST_S
+        self._retry_at = 0.0
+        self._retry_s = _RETRY_FIRST_S
 
     def add(self, token: int, key: str, body: bytes, digest: bytes, now: float) -> bool:
         """Queue a create as a frame for the next `flush`, and return whether the stream has taken it.
@@ -104,7 +109,9 @@ class FrameStream:
         whole = len(data) - len(data) % frames.ANSWER_BYTES
         self._rest = data[whole:]
         answers: StreamAnswers = []
-        created, size, sent_at = 0, 0, 0.0
+        created = 0
+        size = 0
+        sent_at = 0.0
         for at in range(frames.TAG_BYTES, whole, frames.ANSWER_BYTES):
             try:
                 result = _RESULTS[data[at : at + 1]]
@@ -161,7 +168,8 @@ class FrameStream:
 
     def _disconnect(self, reason: str) -> None:
         """Abort the connection, and report every unanswered create to the listener as Unknown, with ``reason``."""
-        transport, self._transport = self._transport, None
+        transport = self._transport
+        self._transport = None
         if transport is None:
             return
         if self._pending:
@@ -171,8 +179,12 @@ class FrameStream:
         self._cancel_deadline()
         if self._timer is not None:
             self._timer.cancel()
-        pending, self._pending, self._unwritten, self._timer = self._pending.values(), {}, [], None
-        unknown, now = Unknown(f"{self._name} {reason}"), self._clock.monotonic()
+        pending = self._pending.values()
+        self._pending = {}
+        self._unwritten = []
+        self._timer = None
+        unknown = Unknown(f"{self._name} {reason}")
+        now = self._clock.monotonic()
         self._listener.connected(False)
         for _, size, sent_at in pending:
             self._listener.measured(1, size, now - sent_at, unknown.reason, now)
@@ -181,7 +193,9 @@ class FrameStream:
     def _connect_soon(self, now: float) -> None:
         """Start to connect in the background, if the server offers frames and the pause between attempts is over."""
         http = self._http()
-        if http is not None and http.pool.offers_frames and now >= self._retry_at and not self._busy:
+        if http is None or not http.pool.offers_frames:
+            return
+        if now >= self._retry_at and not self._busy:
             self._retry_at = now + self._retry_s
             self._retry_s = min(2 * self._retry_s, _RETRY_MAX_S)
             self._connecting = self._loop.create_task(self._connect(http))
@@ -205,7 +219,10 @@ class FrameStream:
                 self._listener.requested()
                 session = await protocol.opened
             if session and not transport.is_closing():
-                self._transport, self._session, self._number, self._rest = transport, session, 1, b""
+                self._transport = transport
+                self._session = session
+                self._number = 1
+                self._rest = b""
                 self._listener.connected(True)
         except OSError:  # TimeoutError and ssl.SSLError are of this kind
             return
@@ -251,7 +268,8 @@ class _Protocol(asyncio.Protocol):
         """Build the upgrade request for a new connection. ``lost`` is the callback for the connection's end."""
         self.opened = opened
         self._request, self._session_key = http.upgrade_request()
-        self._received, self._lost = received, lost
+        self._received = received
+        self._lost = lost
         self._parser: Any = httptools.HttpResponseParser(self)
         self._session = self._expected = b""
         self._step: Callable[[bytes], None] = self._read_response
@@ -276,7 +294,8 @@ class _Protocol(asyncio.Protocol):
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
             tag = frames.tag(self._session, 0, b"", sha256().digest())
-            self._expected, self._step = tag + frames.DECLINED, self._read_first_answer
+            self._expected = tag + frames.DECLINED
+            self._step = self._read_first_answer
             self._transport.write(frames.HEAD.pack(0, 0, tag))
         except httptools.HttpParserError:
             self._decide(b"")

@@ -63,7 +63,9 @@ class ConnectionPool:
         self.offers_frames = False  # the last response announced the frame stream (frame_stream.py)
         self.room: Room | None = None  # from the last response that reported it
         self.opening_stream = asyncio.Lock()  # no commit waits for a frame stream, so they open one at a time
-        self._host, self._port, self._tls = host, port, tls
+        self._host = host
+        self._port = port
+        self._tls = tls
         self.peer = Peer({port})
         self._users: set[object] = set()
         self._idle: list[_Connection] = []  # the most recently used is last, and is used next
@@ -136,7 +138,8 @@ class ConnectionPool:
         self._users.discard(user)
         if self._users:
             return
-        waiting, self._waiting = self._waiting, {}
+        waiting = self._waiting
+        self._waiting = {}
         for request in waiting:
             request.callback(Failure("closed the connection early"))
         for task in self._connecting:
@@ -250,7 +253,8 @@ class _Connection(asyncio.Protocol):
 
         The connection returns to the pool if it is ``reusable``, and is closed otherwise.
         """
-        callback, self._callback = self._callback, None
+        callback = self._callback
+        self._callback = None
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
@@ -279,9 +283,11 @@ class _Connection(asyncio.Protocol):
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._end(Failure("sent an incomplete response"))
             return
-        answers, self._answers = self._answers, []
-        unexpected = self._callback is None or len(answers) > 1 or (answers and self._body)
-        if unexpected or len(self._body) > _MAX_BODY_BYTES:  # of several responses, the right one is unknown
+        answers = self._answers
+        self._answers = []
+        is_unasked = self._callback is None
+        are_several = len(answers) > 1 or (answers and self._body)  # then the right one is unknown
+        if is_unasked or are_several or len(self._body) > _MAX_BODY_BYTES:
             self._end(Failure("sent an unexpected response"))
         elif answers:
             outcome, reusable = answers[0]
@@ -290,7 +296,8 @@ class _Connection(asyncio.Protocol):
     def connection_lost(self, _exc: Exception | None) -> None:
         """Fail the current request, if there is one, because the connection ended before its response did."""
         self._transport = None
-        self._end(NO_LENGTH if self._has_length is False else Failure("closed the connection early"))
+        failure = NO_LENGTH if self._has_length is False else Failure("closed the connection early")
+        self._end(failure)
 
     # httptools
 
@@ -316,10 +323,12 @@ class _Connection(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         """Queue a complete response for `data_received`, as its body or as a Failure. Interim responses are skipped."""
-        status, self._has_length = self._parser.get_status_code(), None
+        status = self._parser.get_status_code()
+        self._has_length = None
         if status < 200:  # interim response: the final one follows (RFC 9110, 15.2)
             return
-        self._pool.offers_frames, self._offers_frames = self._offers_frames, False
+        self._pool.offers_frames = self._offers_frames
+        self._offers_frames = False
         body = bytes(self._body)
         self._body.clear()
         outcome = body if status < 300 else of_status(status, body[:_MAX_ERROR_BYTES].decode("latin-1"))

@@ -198,8 +198,9 @@ class _Probe:
             for number in range(ROUNDS):
                 key = self._key(f"race/{number}")
                 bodies = [f"round {number} rival {rival} ".encode() * 400 for rival in range(RIVALS)]
-                rounds.append((key, {running.create_task(self._unpaced.create(key, body)): body for body in bodies}))
-                await _wait_for_winner(rounds[-1][1])
+                rivals = {running.create_task(self._unpaced.create(key, body)): body for body in bodies}
+                rounds.append((key, rivals))
+                await _wait_for_winner(rivals)
         undecided = 0
         for key, rivals in rounds:
             winners = [body for rival, body in rivals.items() if rival.result() is CreateResult.CREATED]
@@ -215,7 +216,8 @@ class _Probe:
                 why = f": {unknown[0]}" if unknown else ""
                 raise _TestFailed(f"none of {RIVALS} concurrent creates of one key succeeded{why}", _NO_ANSWER_HINT)
             self._expect(await self._read_back(key), winners[0], "the winner's object after a race")
-        return f"one winner in each of {ROUNDS} rounds of {RIVALS}" + (f", {undecided} undecided" if undecided else "")
+        result = f"one winner in each of {ROUNDS} rounds of {RIVALS}"
+        return f"{result}, {undecided} undecided" if undecided else result
 
     async def _ranges(self) -> str:
         """Test that reads of byte ranges are correct, also at the end of the object and past it."""

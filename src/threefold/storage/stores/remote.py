@@ -200,8 +200,11 @@ class RemoteStore:
         if failure is None:
             return CreateResult.CREATED
         if 300 <= failure.status < 400:
-            self._direct, self._answered = None, False  # the next request determines the bucket's address
-        return CreateResult.EXISTS if failure.exists else self._unknown(failure)
+            self._direct = None
+            self._answered = False  # the next request determines the bucket's address
+        if failure.exists:
+            return CreateResult.EXISTS
+        return self._unknown(failure)  # never "not created": the request may have taken effect (invariant 7)
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         """Create the object with a retention lock. Returns NotLocked if the store or its settings allow no lock."""
@@ -245,10 +248,13 @@ class RemoteStore:
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
         """Create or overwrite the object. Returns None on success."""
-        if len(body) <= SMALL and (direct := self._for_polling()):
+        direct = self._for_polling() if len(body) <= SMALL else None
+        if direct:
             failure = await direct.write(f"{self._root}{key}", body, self._log_timeout)
-            if failure is None or not self._falls_back(failure):
-                return None if failure is None else self._unknown(failure)
+            if failure is None:
+                return None
+            if not self._falls_back(failure):
+                return self._unknown(failure)
         failure = await self._put(key, body, "overwrite")
         return None if failure is None else self._unknown(failure)
 
@@ -257,7 +263,9 @@ class RemoteStore:
 
         A range that starts past the end of the object returns no bytes.
         """
-        if (start, length) == (0, None) and key.startswith(_POLLED) and (direct := self._for_polling()):
+        is_poll = (start, length) == (0, None) and key.startswith(_POLLED)
+        direct = self._for_polling() if is_poll else None
+        if direct:
             whole = await direct.read(f"{self._root}{key}", self._log_timeout)
             if isinstance(whole, bytes):
                 return whole
@@ -270,7 +278,11 @@ class RemoteStore:
         """Read with obstore. The arguments and the answers are those of `read`."""
         # HTTP has no empty range. So for length 0 one byte is read, to find out whether the object exists.
         end = None if length is None else start + max(length, 1)
-        wanted: Any = {"range": (start, end)} if end else {"range": {"offset": start}} if start else None
+        wanted: Any = None
+        if end:
+            wanted = {"range": (start, end)}
+        elif start:
+            wanted = {"range": {"offset": start}}
         answer = await self._send(
             self._log_timeout, lambda: obstore.get_async(self._client, f"{self._root}{key}", options=wanted)
         )
@@ -288,7 +300,9 @@ class RemoteStore:
 
         obstore sends them until the store has answered once, and for `_FALLBACK_S` after `_falls_back` was true.
         """
-        return self._direct if self._answered and self._clock.monotonic() >= self._fallback_until else None
+        if self._answered and self._clock.monotonic() >= self._fallback_until:
+            return self._direct
+        return None
 
     def _falls_back(self, failure: Failure) -> bool:
         """Decide whether obstore has to repeat a request that failed on a direct connection.
@@ -366,9 +380,12 @@ class RemoteStore:
         sort.
         """
         under = f"{self._root}{prefix}".rstrip("/")
-        stream = obstore.list(self._client, under, offset=f"{self._root}{after}" if after else None)
+        offset = f"{self._root}{after}" if after else None
+        stream = obstore.list(self._client, under, offset=offset)
         found: list[ListedObject] = []
-        in_order, came, ended = True, 0, False
+        in_order = True
+        came = 0
+        ended = False
         while True:
             # Each response is small, so the short timeout applies.
             async with self._peer.limit(self._log_timeout, any_download):
@@ -385,7 +402,7 @@ class RemoteStore:
             if in_order and len(found) >= limit:
                 break
         found.sort(key=lambda listed: listed.key)
-        requests = max(-(-came // self._page), 1)
+        requests = max(-(-came // self._page), 1)  # rounded up
         return Page(tuple(found[:limit]), last=ended and len(found) <= limit, requests=requests)
 
     async def _send(
@@ -397,7 +414,9 @@ class RemoteStore:
             self._answered = True
             return answer
         explained = await self._resolve_redirect(answer)
-        return await self._ask_once(seconds, request(), carrier, sent=sent) if explained is None else explained
+        if explained is not None:
+            return explained
+        return await self._ask_once(seconds, request(), carrier, sent=sent)
 
     async def _resolve_redirect(self, failure: Failure) -> Failure | None:
         """Find out whether a request failed because the bucket has another address, and switch to that address.
@@ -444,7 +463,11 @@ class RemoteStore:
         """Convert a failure to the answer Unknown, or one of its subtypes, with the store's name."""
         if failure.full:
             return Full(f"{self._name} {failure.reason}", failure.hint)
-        kind = Unreadable if failure.damaged else Throttled if failure.throttled else Unknown
+        kind = Unknown
+        if failure.damaged:
+            kind = Unreadable
+        elif failure.throttled:
+            kind = Throttled
         return kind(f"{self._name} {failure.reason}", failure.hint, cause=failure.cause)
 
 

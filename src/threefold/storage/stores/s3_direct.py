@@ -43,7 +43,8 @@ class DirectS3:
         self.pool = pool
         pool.add_user(self)
         self._clock = clock
-        self._bucket, self._path = bucket, f"/{bucket}/"
+        self._bucket = bucket
+        self._path = f"/{bucket}/"
         self._signer = Signer(urlsplit(endpoint).netloc, region, access_key_id, secret_access_key)
 
     async def create(self, key: str, body: bytes, seconds: float) -> Failure | None:
@@ -104,7 +105,9 @@ class DirectS3:
 
     def _path_of(self, key: str) -> str:
         """Return the percent-encoded URL path of an object, which begins with the bucket."""
-        return self._path + (key if _UNQUOTED.fullmatch(key) else quote(key, safe="/-._~"))
+        if _UNQUOTED.fullmatch(key):
+            return self._path + key
+        return self._path + quote(key, safe="/-._~")
 
     def _signed_lines(self, method: str, path: str, query: str, digest: str, condition: Mapping[str, str]) -> str:
         """Sign a request, and return its signed headers and its Authorization header as lines of HTTP."""

@@ -78,7 +78,8 @@ class CopyRecords:
             return found
         self.require_complete()
         names = ", ".join(sorted({each.name for each in self.pins}))
-        raise BadInput(f"pin {name!r} not found", hint=f"the pins are: {names}" if names else "no snapshot is pinned")
+        hint = f"the pins are: {names}" if names else "no snapshot is pinned"
+        raise BadInput(f"pin {name!r} not found", hint=hint)
 
     def require_complete(self) -> None:
         """Raise Unavailable if a record may be missing."""

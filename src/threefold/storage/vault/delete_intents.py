@@ -69,7 +69,9 @@ class Mark:
     @property
     def key(self) -> str:
         """Return the object key under which this mark or delete intent is stored."""
-        return f"{PREFIX}/{self.id}" + (f".{self.sentence}{_INTENT_SUFFIX}" if self.sentence else "")
+        if self.sentence:
+            return f"{PREFIX}/{self.id}.{self.sentence}{_INTENT_SUFFIX}"
+        return f"{PREFIX}/{self.id}"
 
 
 @dataclass(slots=True)
@@ -148,27 +150,38 @@ async def read_marks(stores: Mapping[str, ObjectStore] | Sequence[ObjectStore], 
     each = list(stores.values()) if isinstance(stores, Mapping) else list(stores)
     found = Marks()
     for _ in range(_MAX_ATTEMPTS):  # a listing may be out of date
-        lists = await asyncio.gather(*(list_keys(store, PREFIX) for store in each))
-        holders: dict[str, list[ObjectStore]] = {}
-        for store, keys in zip(each, lists, strict=True):
-            for key in keys or ():
-                holders.setdefault(key, []).append(store)
-        found = Marks(listed=frozenset(store.name for store, keys in zip(each, lists, strict=True) if keys is not None))
-        vanished = False
-        for key, listed_on in sorted(holders.items()):
-            if is_barrier(key):
-                found.barriers[key] = {store.name for store in listed_on}
-                continue
-            mark = await _read(key, listed_on, keyring)
-            if isinstance(mark, Mark):
-                (found.intents if mark.sentence else found.marks).append(mark)
-            elif mark is ABSENT:
-                vanished = vanished or key.endswith(_INTENT_SUFFIX)
-            else:
-                (found.silent if isinstance(mark, Unknown) else found.unreadable).append(key)
-        if not vanished:  # otherwise read again: another delete intent may have replaced it
+        found, has_vanished = await _read_listed_marks(each, keyring)
+        if not has_vanished:  # otherwise read again: another delete intent may have replaced it
             break
     return found
+
+
+async def _read_listed_marks(stores: Sequence[ObjectStore], keyring: Keyring) -> tuple[Marks, bool]:
+    """List the marks and delete intents once, and read each. Also return whether a listed intent has vanished."""
+    lists = await asyncio.gather(*(list_keys(store, PREFIX) for store in stores))
+    holders: dict[str, list[ObjectStore]] = {}
+    for store, keys in zip(stores, lists, strict=True):
+        for key in keys or ():
+            holders.setdefault(key, []).append(store)
+    answering = frozenset(store.name for store, keys in zip(stores, lists, strict=True) if keys is not None)
+    found = Marks(listed=answering)
+    has_vanished = False
+    for key, listed_on in sorted(holders.items()):
+        if is_barrier(key):
+            found.barriers[key] = {store.name for store in listed_on}
+            continue
+        mark = await _read(key, listed_on, keyring)
+        if isinstance(mark, Mark) and mark.sentence:
+            found.intents.append(mark)
+        elif isinstance(mark, Mark):
+            found.marks.append(mark)
+        elif mark is ABSENT:
+            has_vanished = has_vanished or key.endswith(_INTENT_SUFFIX)
+        elif isinstance(mark, Unknown):
+            found.silent.append(key)
+        else:
+            found.unreadable.append(key)
+    return found, has_vanished
 
 
 async def _read(key: str, listed_on: Sequence[ObjectStore], keyring: Keyring) -> Mark | Gone | Unknown | None:

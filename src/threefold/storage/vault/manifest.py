@@ -189,9 +189,10 @@ def encode(manifest: Manifest, keyring: Keyring, random_hex: str) -> bytes:
     random = bytes.fromhex(random_hex[:16])
     sealer = keyring.sealer(f"vault snapshot {manifest.summary.id}")
     header = _HEADER.pack(_MAGICS[manifest.version], *(len(part) + SEAL_OVERHEAD_BYTES for part in parts), random)
-    return header + b"".join(
+    sealed = [
         sealer.seal(part, nonce=random + number.to_bytes(4, "big"), header=header) for number, part in enumerate(parts)
-    )
+    ]
+    return header + b"".join(sealed)
 
 
 def decode_summary(snapshot: str, data: bytes, keyring: Keyring) -> Summary | int:
@@ -271,7 +272,7 @@ def _open(snapshot: str, keyring: Keyring, header: bytes, part: int, sealed: byt
 
 def _summary_record(summary: Summary) -> dict[str, Any]:
     """Convert a summary to the JSON object that the manifest stores."""
-    return {
+    record: dict[str, Any] = {
         "id": summary.id,
         "label": summary.label,
         "system_identifier": summary.system_identifier,
@@ -285,9 +286,12 @@ def _summary_record(summary: Summary) -> dict[str, Any]:
         "size": summary.size,
         "files": summary.files,
         "tablespaces": [[space.oid, space.location] for space in summary.tablespaces],
-        **({"part": summary.part} if summary.part else {}),
-        **({"damaged_pages": list(map(asdict, summary.damaged_pages))} if summary.damaged_pages else {}),
     }
+    if summary.part:
+        record["part"] = summary.part
+    if summary.damaged_pages:
+        record["damaged_pages"] = [asdict(each) for each in summary.damaged_pages]
+    return record
 
 
 def _summary(record: Mapping[str, Any]) -> Summary:

@@ -94,7 +94,8 @@ class Writer:
         try:
             if session not in self._tested:
                 await self._test_server(session)
-            with self.spares.take(session) if is_urgent else TemporaryFile(session, self._folder) as file:
+            temporary = self.spares.take(session) if is_urgent else TemporaryFile(session, self._folder)
+            with temporary as file:
                 yield await self._stage(file, key, body)
         except SftpFailure as failure:
             if session in self._tested:
@@ -172,7 +173,10 @@ async def _send_body(file: TemporaryFile, handle: bytes, body: bytes) -> deque[P
     writes: deque[Pending] = deque()
     for start in range(0, len(body), CHUNK_BYTES):
         send = partial(file.send, packets.write(handle, start, body[start : start + CHUNK_BYTES]))
-        writes.append(send() if len(body) <= CHUNK_BYTES else await file.session.uploads.send(send))
+        if len(body) <= CHUNK_BYTES:
+            writes.append(send())
+        else:
+            writes.append(await file.session.uploads.send(send))
         while writes and writes[0].done():
             _require_written(await file.reply(writes.popleft()))
             _note_progress(file.session)
