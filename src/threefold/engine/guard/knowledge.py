@@ -47,7 +47,8 @@ class Knowledge:
             return news
         if len(news.chain) < len(self.chain):
             news = replace(news, chain=self.chain)
-        if news.system in {0, self.system} and (news.epoch, news.timeline) < (self.epoch, self.timeline):
+        is_older = (news.epoch, news.timeline) < (self.epoch, self.timeline)
+        if is_older and news.system in {0, self.system}:
             return replace(news, system=self.system, part=self.part, timeline=self.timeline, epoch=self.epoch)
         return news
 
@@ -82,9 +83,8 @@ class Knowledge:
         ``asked`` means that a person has decided to go on, so that the limit need not be recorded in the stores. A copy
         needs no record either, because no recovery concerns its commits.
         """
-        unrecorded = (
-            ""
-            if self.allowed or asked or server.met_production
-            else self.obstacle or "the stores have not recorded the limit yet"
-        )
-        return self.deposed(server) or unrecorded
+        if deposed := self.deposed(server):
+            return deposed
+        if self.allowed or asked or server.met_production:
+            return ""
+        return self.obstacle or "the stores have not recorded the limit yet"

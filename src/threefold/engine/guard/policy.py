@@ -66,9 +66,13 @@ class Reading:
     def has_stored(self, position: int) -> bool:
         """Decide whether no guard is connected, and each of our standbys has stored its data up to ``position``."""
         names = {APPLICATION_NAME, *self.ours}  # also if commits no longer wait for the DRaaS server
-        return not any(each.stands_in for each in self.senders) and all(
-            any((each.flushed or 0) >= position for each in self.real(name)) for name in names
-        )
+        if any(each.stands_in for each in self.senders):
+            return False
+        return all(self._has_flushed(name, position) for name in names)
+
+    def _has_flushed(self, name: str, position: int) -> bool:
+        """Decide whether a connection of the real standby ``name`` has reported ``position`` as flushed."""
+        return any((each.flushed or 0) >= position for each in self.real(name))
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +124,8 @@ class Policy:
         absent = any(not reading.released(name) for name in reading.ours)
         self._absent_since = min(self._absent_since, now) if absent else inf
         self._slow_s = min(limit_s / 2, _MAX_SLOW_S)
-        in_step, slow = (self._keep_up(reading, now - lag_s) for lag_s in (_IN_STEP_S, self._slow_s))
+        in_step = self._keep_up(reading, now - _IN_STEP_S)
+        slow = self._keep_up(reading, now - self._slow_s)
         self._in_step_since = min(self._in_step_since, now) if in_step else inf
         self._slow_since = min(self._slow_since, now) if slow else inf
 
@@ -139,7 +144,8 @@ class Policy:
 
         A wait counts until its position is confirmed, also if its client has given up: the next commit would wait too.
         """
-        before, self._connected = self._connected, {name for name in reading.ours if reading.released(name)}
+        before = self._connected
+        self._connected = {name for name in reading.ours if reading.released(name)}
         if before - self._connected:  # the last confirmation of a standby that has left is unknown
             self._waits = deque(each for each in self._waits if each.commit in reading.waiting)
         is_known = bool(self._waits) and self._waits[-1].position == reading.wal_end
@@ -155,18 +161,25 @@ class Policy:
 
     def has_trouble(self, now: float) -> bool:
         """Decide whether the guard acts or may have to act soon, so that it needs to know what the stores say."""
-        return bool(self._name) or max(self.waited_s(now), now - self._absent_since) >= _TROUBLE_S
+        if self._name:
+            return True
+        absent_s = now - self._absent_since
+        return max(self.waited_s(now), absent_s) >= _TROUBLE_S
 
     def doubt(self, reading: Reading) -> None:
         """Stop trusting the standbys of this reading, after a person has asked to go on without them.
 
         From then on, a standby counts as back only with a new connection or newer WAL: an idle one proves nothing.
         """
-        self._doubted, self._in_step_since, self._slow_since = reading, inf, inf
+        self._doubted = reading
+        self._in_step_since = inf
+        self._slow_since = inf
 
     def is_protected_again(self, now: float) -> bool:
         """Decide whether our standbys have kept up with the WAL for long enough that the guard can leave."""
-        return now - self._in_step_since >= self._calm_s or now - self._slow_since >= self._calm_s + 3 * self._slow_s
+        were_in_step = now - self._in_step_since >= self._calm_s
+        were_slow_but_steady = now - self._slow_since >= self._calm_s + 3 * self._slow_s
+        return were_in_step or were_slow_but_steady
 
     def wanted(self, reading: Reading, now: float, limit_s: float, own: Collection[int]) -> StandIn | None:
         """Return the standby connections with which the guard has to stand in now, or None if it need not stand in.
@@ -177,9 +190,7 @@ class Policy:
         For example, with ``FIRST 2 (threefold, threefold_files)`` and the DRaaS server behind, the guard needs two
         connections named ``threefold``. If only the files agent is behind, it needs one named ``threefold_files``.
         """
-        name = self._name if self._name in reading.ours else ""
-        if reading.waiting and self._waits and self.waited_s(now) >= limit_s:
-            name = next((each for each in reading.ours if reading.released(each) < self._waits[0].position), name)
+        name = self._name_to_take(reading, now, limit_s)
         if not name:
             return None
         covered = reading.ours[reading.ours.index(name) :]
@@ -192,7 +203,20 @@ class Policy:
         if not in_the_way or name != self._name:
             return StandIn(name, len(covered))
         places = count - list(dict.fromkeys(listed)).index(name)  # includes the places of later foreign standbys
-        return StandIn(name, places, in_the_way if len(own) >= places else ())
+        if len(own) < places:  # the guard connects first, so that an evicted standby returns in a later place
+            return StandIn(name, places)
+        return StandIn(name, places, in_the_way)
+
+    def _name_to_take(self, reading: Reading, now: float, limit_s: float) -> str:
+        """Return the first of our standbys that has held a commit up for ``limit_s``.
+
+        Without one, the guard keeps the name under which it stands in. The result is "" if it has none.
+        """
+        if reading.waiting and self._waits and self.waited_s(now) >= limit_s:
+            for name in reading.ours:
+                if reading.released(name) < self._waits[0].position:
+                    return name
+        return self._name if self._name in reading.ours else ""
 
     def stands_in(self, name: str, now: float) -> None:
         """Record that the guard confirms commits under the standby name ``name``.
@@ -200,15 +224,17 @@ class Policy:
         If it has left only a short time ago, the standbys must keep up for twice as long before it leaves again.
         """
         if not self._name:
+            shortest_s, longest_s = _CALM_S
             soon = now - self._left_at < _SOON_S
-            self._calm_s = min(2 * self._calm_s, _CALM_S[1]) if soon else _CALM_S[0]
+            self._calm_s = min(2 * self._calm_s, longest_s) if soon else shortest_s
             self._in_step_since = self._slow_since = inf
         self._name = name
 
     def left(self, now: float) -> None:
         """Record that the guard has stopped standing in, if it did."""
         if self._name:
-            self._name, self._left_at = "", now
+            self._name = ""
+            self._left_at = now
 
     def _awaited(self, reading: Reading) -> tuple[str, ...]:
         """Return those of our standbys that commits still wait for.
@@ -220,11 +246,14 @@ class Policy:
 
     def _lags(self, sender: WalSender) -> bool:
         """Decide whether a standby's connection lacks WAL that already existed at the previous reading."""
-        return (sender.written or 0) < self._ends[max(len(self._ends) - 2, 0)][1]
+        previous = max(len(self._ends) - 2, 0)
+        _, previous_end = self._ends[previous]
+        return (sender.written or 0) < previous_end
 
     def _keep_up(self, reading: Reading, since: float) -> bool:
         """Decide whether all our standbys have confirmed the WAL that existed at the time ``since``."""
-        end = next((position for at, position in reversed(self._ends) if at <= since), self._ends[0][1])
+        _, oldest_end = self._ends[0]
+        end = next((position for at, position in reversed(self._ends) if at <= since), oldest_end)
         return all(reading.released(name) >= end and not self._is_doubted(reading, name) for name in reading.ours)
 
     def _is_doubted(self, reading: Reading, name: str) -> bool:

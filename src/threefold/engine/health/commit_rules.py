@@ -59,7 +59,9 @@ def our_ack_is_required(names: str, us: str) -> bool:
     if parsed is None:
         return False
     count, listed = parsed
-    return us.lower() in listed and "*" not in listed and count >= len(set(listed))
+    # With "*", or with more names than must confirm, other standbys can release a commit without us.
+    all_must_confirm = "*" not in listed and count >= len(set(listed))
+    return us.lower() in listed and all_must_confirm
 
 
 def our_standbys(names: str, us: str = APPLICATION_NAME) -> tuple[str, ...]:
@@ -86,12 +88,14 @@ def wanted_standby_names(agents: Iterable[str] = (), *, current: str = "", us: s
 def all_required(standbys: Iterable[str]) -> str:
     """Build the synchronous_standby_names with which every commit waits for each of the ``standbys``."""
     names = dict.fromkeys(name.lower() for name in standbys)
-    return f"{'ANY' if len(names) == 1 else 'FIRST'} {len(names)} ({', '.join(map(_quoted, names))})"
+    method = "ANY" if len(names) == 1 else "FIRST"
+    return f"{method} {len(names)} ({', '.join(map(_quoted, names))})"
 
 
 def listed_standbys(names: str) -> tuple[str, ...]:
     """Return the names in a value of synchronous_standby_names, in lower case; none if it is empty or invalid."""
-    return (parse_standby_names(names) or (0, ()))[1]
+    _, listed = parse_standby_names(names) or (0, ())
+    return listed
 
 
 def _quoted(name: str) -> str:
@@ -114,8 +118,9 @@ def parse_standby_names(names: str) -> tuple[int, tuple[str, ...]] | None:
     if match is None or not names.strip():
         return None
     count, several, plain = match.groups()
+    text = several if count else plain
     listed = []
-    for quoted, bare in _NAME.findall(several if count else plain):
+    for quoted, bare in _NAME.findall(text):
         name = quoted.replace('""', '"') if quoted else bare.strip()
         if name:
             listed.append(name.lower())

@@ -125,7 +125,9 @@ def standing_of(server: Server, chain: Chain, log: LogHead) -> Standing:
         return Standing(Role.COPY)
     if has_production_id or server.origin is None:
         return Standing(Role.PRODUCTION)
-    return Standing(Role.COPY if _has_production_lived(server.origin, chain, log) else Role.CANDIDATE)
+    # The server is a recovered one. It may succeed production unasked only if that has been silent since the recovery.
+    role = Role.COPY if _has_production_lived(server.origin, chain, log) else Role.CANDIDATE
+    return Standing(role)
 
 
 def is_chosen(server: Server, chain: Chain) -> bool:
@@ -169,7 +171,9 @@ def is_owed_the_log(server: Server, chain: Chain, log: LogHead) -> bool:
     Its DRaaS server then need not wait for the leader, which can only be an earlier build that ignores the chain.
     """
     own = replacements(chain, server.system)
-    return bool(own) and log.system == server.system and own[-1].server == server.id != log.server
+    is_named_last = bool(own) and own[-1].server == server.id
+    log_follows_another = log.system == server.system and log.server != server.id
+    return is_named_last and log_follows_another
 
 
 def _production_id(own: Chain) -> str:
@@ -205,8 +209,11 @@ def _replacement_by_twin(server: Server, own: Chain, log: LogHead) -> Succession
         return None
     has_later_wal = log.continued and log.is_beyond(last.log_end) and log.end > last.server_end
     is_successor = last.choice in server.chosen_for or has_later_wal
-    is_promoted_since = server.timeline == _production_timeline(server, own, log) != last.timeline
-    return None if is_successor or is_promoted_since else last
+    is_on_production_timeline = server.timeline == _production_timeline(server, own, log)
+    is_promoted_since = is_on_production_timeline and server.timeline != last.timeline
+    if is_successor or is_promoted_since:
+        return None
+    return last
 
 
 def _production_timeline(server: Server, own: Chain, log: LogHead) -> int:
@@ -218,7 +225,9 @@ def _production_timeline(server: Server, own: Chain, log: LogHead) -> int:
     last = own[-1]
     is_predecessors = log.epoch < last.epoch or (log.part, log.timeline) == (last.part, last.replaced_timeline)
     is_another_servers = log.server not in {"", server.id}
-    return last.timeline if is_predecessors or is_another_servers else log.timeline
+    if is_predecessors or is_another_servers:  # the log's timeline is not production's
+        return last.timeline
+    return log.timeline
 
 
 def _has_production_lived(origin: Origin, chain: Chain, log: LogHead) -> bool:

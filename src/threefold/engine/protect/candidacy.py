@@ -143,7 +143,10 @@ class Candidate:
         ``link`` is the connection to that primary, which ``comparison`` compares with the log. ``own_end`` is the epoch
         and the last settled slot of a blocked epoch that this process wrote (see `Scope`).
         """
-        self._stores, self._keyring, self._clock, self._report = deps.stores, deps.keyring, deps.clock, deps.report
+        self._stores = deps.stores
+        self._keyring = deps.keyring
+        self._clock = deps.clock
+        self._report = deps.report
         self._log = log
         self._link = link
         self._active = active
@@ -195,51 +198,83 @@ class Candidate:
         Raises SiteChangedError, Fenced, Refused or Unavailable if the epoch cannot begin.
         """
         cached = self._cache.count
-        # The claim, and the take-over of all lower epochs.
+        # The checks follow the fence. Before it, the old leader could still append, or a switch be ordered, unnoticed.
+        purpose = self._gate.announce()
         epoch, found = await checked_fence(
-            self._driver, self._scope, self._stores, self._log.incarnations, self._gate.announce(), claimed
+            self._driver, self._scope, self._stores, self._log.incarnations, purpose, claimed
         )
         await self._check_site_active(epoch)
-        decision = None
-        if found is not None:
-            decision = await self._comparison.decide(found)
-            found = replace(found, heirs=await self._admit(found, decision, after_fence=True))
-        else:
-            await self._comparison.check_first_system()
-            await self._gate.begin_log(self._link, self._log)
+        found, decision = await self._check_primary(found)
         if isinstance(decision, NewPart) and not may_begin_part:
             raise Unavailable(f"a new part of the log has to begin: {decision.reason}", hint="it is tried again")
         await self._gate.store_succession(self._link, self._log, epoch)
-        # All checks have passed. Up to `start`, which creates slot 0, the rest only chooses that slot's content.
-        spool = self._comparison.spool
-        settles_only = False
-        if found is None:
-            begin = await self._opening_of_log(restart)
-        elif isinstance(decision, NewPart):
-            if found.tail or spool is not None:
-                settles_only = True
-                begin = opening(found, found.timeline, found.end)
-            else:
-                begin = await self._opening_of_part(found, epoch, decision)
-        else:
-            begin = await self._opening(found, decision)
-            if (fork := await self._end_of_fenced_timeline(begin)) is not None:
-                begin, settles_only = await self._completed(begin, fork), True
-        if found is not None and begin.heirs and begin.timeline != found.timeline and not settles_only:
-            begin = await self._with_first_bytes(begin)
+
+        # All checks have passed. Slot 0 now fixes where the lower epochs end.
+        begin, settles_only = await self._choose_opening(found, decision, epoch, restart)
         begin = replace(begin, window=WIDE_WINDOW)
         first = await self._driver.run(start(self._scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
         resumed = await self._driver.run(resume(self._scope, found, first))
-        scope = replace(self._scope, settled=None)
         self._cache.clear()
-        part, timeline, at = part_of(begin.timeline), timeline_of(begin.timeline), str(begin.end)
-        self._report(
-            "leading", epoch=epoch, part=part, timeline=timeline, at=at, writer=self.writer[:8], cached_entries=cached
-        )
-        fits = spool is not None and found is not None and begin.timeline == found.timeline
-        why = decision if isinstance(decision, NewPart) and not settles_only else None
+        self._report_leading(epoch, begin, cached)
+
+        keeps_timeline = found is not None and begin.timeline == found.timeline
+        new_part = decision if isinstance(decision, NewPart) and not settles_only else None
         return Leadership(
-            scope, epoch, first, begin.history, resumed, fits, begin.earlier, settles_only, why, self._link.dsn
+            scope=replace(self._scope, settled=None),
+            epoch=epoch,
+            first=first,
+            spans=begin.history,
+            resumed=resumed,
+            spool_fits=self._comparison.spool is not None and keeps_timeline,
+            earlier=begin.earlier,
+            settles_only=settles_only,
+            new_part=new_part,
+            dsn=self._link.dsn,
+        )
+
+    async def _check_primary(self, found: LogState | None) -> tuple[LogState | None, Continuation | NewPart | None]:
+        """Compare the primary with the log as the take-over has ``found`` it, and check that it may lead.
+
+        Returns that log with the heirs for slot 0, and the result of the comparison. Both are None for a new log.
+        """
+        if found is None:
+            await self._comparison.check_first_system()
+            await self._gate.begin_log(self._link, self._log)
+            return None, None
+        decision = await self._comparison.decide(found)
+        heirs = await self._admit(found, decision, after_fence=True)
+        return replace(found, heirs=heirs), decision
+
+    async def _choose_opening(
+        self, found: LogState | None, decision: Continuation | NewPart | None, epoch: int, restart: Lsn
+    ) -> tuple[EpochOpening, bool]:
+        """Return the content of slot 0, and whether the epoch only settles the log (`Leadership.settles_only`)."""
+        if found is None:
+            return await self._opening_of_log(restart), False
+        if isinstance(decision, NewPart):
+            if found.tail or self._comparison.spool is not None:
+                # This WAL belongs to the part that ends, and has to be on two stores before the next part begins.
+                return opening(found, found.timeline, found.end), True
+            begin = await self._opening_of_part(found, epoch, decision)
+        else:
+            begin = await self._opening(found, decision)
+            fork = await self._end_of_fenced_timeline(begin)
+            if fork is not None:
+                return await self._completed(begin, fork), True
+        if begin.heirs and begin.timeline != found.timeline:
+            begin = await self._with_first_bytes(begin)
+        return begin, False
+
+    def _report_leading(self, epoch: int, begin: EpochOpening, cached_entries: int) -> None:
+        """Log that the epoch has begun, and where in the log."""
+        self._report(
+            "leading",
+            epoch=epoch,
+            part=part_of(begin.timeline),
+            timeline=timeline_of(begin.timeline),
+            at=str(begin.end),
+            writer=self.writer[:8],
+            cached_entries=cached_entries,
         )
 
     async def _admit(self, found: LogState, decision: Continuation | NewPart, *, after_fence: bool) -> Heirs:
@@ -282,10 +317,12 @@ class Candidate:
         """
         if continuation is None:
             raise ValueError("a log that was found is compared with the primary")
-        line, at = line_of(part_of(found.timeline), continuation.timeline), continuation.at
+        line = line_of(part_of(found.timeline), continuation.timeline)
+        at = continuation.at
         if found.tail and line != found.timeline:
             # The tail belongs to the old timeline. This epoch only brings it to two stores; the next one switches.
-            line, at = found.timeline, found.end
+            line = found.timeline
+            at = found.end
         if not await self._put_history(line):
             raise Unavailable(f"another server's history of timeline {timeline_of(line)} was put into the stores")
         return opening(found, line, at)
@@ -300,7 +337,8 @@ class Candidate:
         if all(each.timeline < timeline for each in begin.heirs):
             return None
         own = (await self._link.identify()).timeline
-        return fork_point(parse_history(own, await self._link.timeline_history(own)), timeline)
+        history = parse_history(own, await self._link.timeline_history(own))
+        return fork_point(history, timeline)
 
     async def _with_first_bytes(self, begin: EpochOpening) -> EpochOpening:
         """Add the first WAL of a new timeline to its slot 0, so that the log identifies the promoted server.
@@ -310,8 +348,13 @@ class Candidate:
         identity = await self._link.identify()
         history = parse_history(identity.timeline, await self._link.timeline_history(identity.timeline))
         left = fork_point(history, timeline_of(begin.timeline))
-        began, end = (begins_at(history), identity.flushed) if left is None else (begin.end, left)
-        return await self._completed(begin, min(end, Lsn(max(began, begin.end) + _FIRST_BYTES)))
+        if left is None:  # the primary is still on this timeline
+            began = max(begins_at(history), begin.end)
+            end = identity.flushed
+        else:
+            began = begin.end
+            end = left
+        return await self._completed(begin, min(end, Lsn(began + _FIRST_BYTES)))
 
     async def _completed(self, begin: EpochOpening, fork: Lsn) -> EpochOpening:
         """Extend the WAL in the planned slot 0 with the primary's WAL up to ``fork``, by at most 16 MiB.
@@ -357,7 +400,8 @@ class Candidate:
         timeline = (await self._link.identify()).timeline
         history = parse_history(timeline, await self._link.timeline_history(timeline))
         size = self._log.format.wal_segment_bytes
-        return timeline, segment_start(segment_no(max(near, begins_at(history)), size), size)
+        at = max(near, begins_at(history))
+        return timeline, segment_start(segment_no(at, size), size)
 
     async def _check_site_active(self, epoch: int) -> None:
         """Give the claimed epoch up, by raising SiteChangedError, if a switch to another site was ordered.
@@ -379,9 +423,11 @@ class Candidate:
         content = await history_file(self._link, timeline_of(line))
         if content is None:
             return True
-        key, body = object_keys.timeline_key(line), seal_history(self._keyring, line, content)
+        key = object_keys.timeline_key(line)
+        body = seal_history(self._keyring, line, content)
         # If a copy exists, perhaps encrypted under an older key, its bytes are the object: use them for missing copies.
-        for answer in await asyncio.gather(*(self._stores[member].read(key) for member in self._log.members)):
+        copies = await asyncio.gather(*(self._stores[member].read(key) for member in self._log.members))
+        for answer in copies:
             with suppress(Damaged):
                 if isinstance(answer, bytes) and same_lineage(line, open_history(self._keyring, line, answer), content):
                     body = answer

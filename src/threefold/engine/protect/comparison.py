@@ -102,18 +102,19 @@ class Comparison:
         for a server in recovery that does not continue the log: it may still catch up, or be promoted. Raises HeldBack
         for the first new part while a process does not know parts.
         """
-        decision, self.found = await self._decide(found), found
-        if isinstance(decision, NewPart) and await self._link.show("in_hot_standby") == "on":
+        decision = await self._decide(found)
+        self.found = found
+        if not isinstance(decision, NewPart):
+            return decision
+        if await self._link.show("in_hot_standby") == "on":
             raise Unavailable(
                 f"the server is in recovery and does not continue the log: {decision.reason}",
                 hint="promote it, or let [system] dsn name the server that takes writes; this is retried",
             )
-        # For a successor, `threefold upgrade accept` has checked the processes.
-        if (
-            isinstance(decision, NewPart)
-            and not (found.earlier or decision.successor)
-            and (held := await self._gate(Feature.LOG_PARTS))
-        ):
+        # An earlier part has needed the feature before. For a successor, `threefold upgrade accept` has checked it.
+        if found.earlier or decision.successor:
+            return decision
+        if held := await self._gate(Feature.LOG_PARTS):
             raise HeldBack(
                 f"a new part of the log has to begin ({decision.reason}), but {held}",
                 hint="upgrade those processes; for each that is lost or retired: threefold upgrade forget PROCESS",
@@ -122,7 +123,8 @@ class Comparison:
 
     async def check_first_system(self) -> None:
         """Raise Refused unless a log that has not begun was initialised for the primary's database system."""
-        require_same_system(self._log.format.log, (await self._link.identify()).system_id)
+        identity = await self._link.identify()
+        require_same_system(self._log.format.log, identity.system_id)
 
     async def _decide(self, found: LogState) -> Continuation | NewPart:
         """Compare the primary's system identifier, timeline history and WAL with those of the log, in that order.
@@ -161,14 +163,24 @@ class Comparison:
         if spool is not None and spool.end > found.end:
             differs = await self._differs(resume, identity, spool.start, timeline, _async(spool.bytes))
             return differs or Continuation(timeline, found.end)
-        if resume.timeline != timeline and await self._has_conflicting_history(
-            line_of(part_of(found.timeline), resume.timeline)
-        ):
-            return NewPart(f"the stores keep another server's history of timeline {resume.timeline}", lacks=False)
+        return await self._differs_from_log(found, resume, identity) or resume
+
+    async def _differs_from_log(self, found: LogState, resume: Continuation, identity: Identity) -> NewPart | None:
+        """Return why a new part must begin if the stores contradict the primary's new timeline or its last WAL."""
+        timeline = timeline_of(found.timeline)
+        if resume.timeline != timeline:
+            line = line_of(part_of(found.timeline), resume.timeline)
+            if await self._has_conflicting_history(line):
+                return NewPart(f"the stores keep another server's history of timeline {resume.timeline}", lacks=False)
         pieces = Extent(self._log.format, self._log.members, found, {}, ()).pieces()
         piece = next((each for each in reversed(pieces) if each.start < resume.at <= each.end), None)
-        start, before = (piece.start, timeline_of(piece.timeline)) if piece is not None else (resume.at, timeline)
-        return await self._differs(resume, identity, start, before, partial(self._read, found)) or resume
+        if piece is None:  # the log has no byte before `resume.at`, so nothing is compared
+            start = resume.at
+            before = timeline
+        else:
+            start = piece.start
+            before = timeline_of(piece.timeline)
+        return await self._differs(resume, identity, start, before, partial(self._read, found))
 
     async def _continuation(self, found: LogState, end: Lsn, flushed: Lsn, history: History) -> Continuation | NewPart:
         """Decide as `continuation` does, with the log's WAL after the primary's fork."""
@@ -196,13 +208,15 @@ class Comparison:
         Only the last bytes before ``resume.at`` are compared. ``ours`` reads them from the log or the spool, which
         holds [start, resume.at) of the timeline ``before``. Returns None if the primary can continue at ``resume``.
         """
-        at, size = resume.at, self._log.format.wal_segment_bytes
+        at = resume.at
+        size = self._log.format.wal_segment_bytes
         # Stay within the segment: the slot keeps WAL from ``at`` on, and the previous segment may be gone.
-        begin = max(start, segment_start(segment_no(max(at - 1, 0), size), size), Lsn(max(at - _COMPARED_BYTES, 0)))
+        begin = max(start, _start_of_segment_before(at, size), Lsn(max(at - _COMPARED_BYTES, 0)))
         same_segment = at % size != 0
         if begin < at:
             # At a timeline switch the segment file is named after the new timeline and begins with the old one's bytes.
-            theirs = await self._wal(begin, at, resume.timeline if same_segment else before)
+            timeline_of_file = resume.timeline if same_segment else before
+            theirs = await self._wal(begin, at, timeline_of_file)
             if theirs is None and same_segment:
                 return wal_removed(at)
             same = partial(same_but_for_tablespaces, start=begin, segment_size=size)
@@ -210,6 +224,7 @@ class Comparison:
                 return wal_diverged(at)
             if same_segment:
                 return None
+        # Nothing so far has shown that the primary still has the segment in which the log continues.
         if identity.flushed > at and await self._wal(at, Lsn(at + 1), resume.timeline) is None:
             return wal_removed(at)
         return None
@@ -233,10 +248,11 @@ class Comparison:
         The primary would lack such a record. The result is the function ``whole_record_from`` that `continuation`
         needs. The log is read only if the fork lies within it; otherwise that function returns its argument.
         """
-        fork, size = fork_point(history, timeline_of(found.timeline)), self._log.format.wal_segment_bytes
+        fork = fork_point(history, timeline_of(found.timeline))
+        size = self._log.format.wal_segment_bytes
         if fork is None or not found.start <= fork < found.end:
             return lambda at: at
-        begin = max(found.start, segment_start(segment_no(max(fork - 1, 0), size), size))
+        begin = max(found.start, _start_of_segment_before(fork, size))
         size_after_fork = _AFTER_FORK_BYTES
         while True:
             end = min(found.end, Lsn(fork + size_after_fork))
@@ -258,8 +274,10 @@ class Comparison:
             return None
         end = min(found.end, spool.end)
         begin = max(spool.start, found.start, Lsn(max(end - _COMPARED_BYTES, 0)))
-        same = begin >= end or spool.bytes(begin, end) == await self._read(found, begin, end)
-        return spool if same else None
+        overlaps = begin < end
+        if overlaps and spool.bytes(begin, end) != await self._read(found, begin, end):
+            return None
+        return spool
 
     async def _stored_history(self, line: int) -> bytes:
         """Return the history file that the stores keep for a timeline of the log.
@@ -303,8 +321,9 @@ async def stored_histories(
     answers = await asyncio.gather(*(stores[member].read(object_keys.timeline_key(line)) for member in members))
     kept = []
     for answer in answers:
-        with suppress(Damaged):
-            kept += [open_history(keyring, line, answer)] if isinstance(answer, bytes) else []
+        if isinstance(answer, bytes):
+            with suppress(Damaged):
+                kept.append(open_history(keyring, line, answer))
     return kept
 
 
@@ -312,7 +331,8 @@ def same_lineage(timeline: int, one: bytes, other: bytes | None) -> bool:
     """Decide whether two history files of a timeline name the same server, ancestors and switch points."""
     if server_of(one) != server_of(other):
         return False
-    first, second = (parse_history(timeline, content).switches for content in (one, other))
+    first = parse_history(timeline, one).switches
+    second = parse_history(timeline, other).switches
     return [(each.timeline, each.at) for each in first] == [(each.timeline, each.at) for each in second]
 
 
@@ -344,7 +364,8 @@ async def wal_of_primary(dsn: str, clock: Clock, begin: Lsn, end: Lsn, timeline:
             if isinstance(got, StreamEnd):
                 raise Unavailable(f"the primary ended the stream of its WAL at {Lsn(begin + len(wal))}, before {end}")
             for message in got:
-                wal += message.data if isinstance(message, WalData) else b""
+                if isinstance(message, WalData):
+                    wal += message.data
     return bytes(wal[: end - begin])
 
 
@@ -353,13 +374,19 @@ async def same_wal(one: str, other: str, clock: Clock, *, end: Lsn, timeline: in
 
     Returns False if either server has removed these bytes.
     """
-    segment = segment_start(segment_no(max(end - 1, 0), segment_bytes), segment_bytes)
-    begin = Lsn(max(segment, end - _COMPARED_BYTES))
+    begin = Lsn(max(_start_of_segment_before(end, segment_bytes), end - _COMPARED_BYTES))
     try:
-        first, second = [await wal_of_primary(dsn, clock, begin, end, timeline) for dsn in (one, other)]
+        first = await wal_of_primary(one, clock, begin, end, timeline)
+        second = await wal_of_primary(other, clock, begin, end, timeline)
     except MissingFile:
         return False
     return same_but_for_tablespaces(first, second, start=begin, segment_size=segment_bytes)
+
+
+def _start_of_segment_before(at: Lsn, segment_bytes: int) -> Lsn:
+    """Return the start of the WAL segment that holds the last byte before ``at``."""
+    last_byte = max(at - 1, 0)
+    return segment_start(segment_no(last_byte, segment_bytes), segment_bytes)
 
 
 def _async(read: Callable[[Lsn, Lsn], bytes]) -> Callable[[Lsn, Lsn], Awaitable[bytes]]:

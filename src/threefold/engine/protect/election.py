@@ -48,7 +48,8 @@ class TakeoverTimeouts:
     def times(self, fenced: int) -> TakeoverTimeouts:
         """Return these timeouts, doubled for each of the ``fenced`` times in a row that this server was fenced."""
         factor = min(2**fenced, _MAX_FACTOR)
-        return TakeoverTimeouts(self.silence * factor, None if self.cut_off is None else self.cut_off * factor)
+        cut_off = None if self.cut_off is None else self.cut_off * factor
+        return TakeoverTimeouts(self.silence * factor, cut_off)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,9 +92,11 @@ class Election:
     def __init__(self, timeouts: TakeoverTimeouts, switch: int, now: float, contender: Contender) -> None:
         """Begin the wait for leadership at the time ``now``, with no beacon of a leader seen yet."""
         self._silence = timeouts.silence
-        self._cut_off = None if contender.new_part else timeouts.cut_off
+        self._cut_off = timeouts.cut_off
         if contender.is_recovered:
             self._cut_off = timeouts.silence
+        elif contender.new_part:  # two servers with different primaries would end each other's epochs for ever
+            self._cut_off = None
         self._contender = contender
         self._beats_elsewhere = 0
         self._beats_needed = _BEATS_ELSEWHERE
@@ -123,7 +126,9 @@ class Election:
         # Our session on the primary wakes the leader, but brings no further beacons to the spared store.
         needs_request = bool(leader.spared) or self._may_be_elsewhere(leader, seen)
         awaits_wake_up = leader.idle_s and needs_request and not seen.wake_up_overdue
-        silence = self._silence + (WAKE_S if awaits_wake_up else 0)
+        silence = self._silence
+        if awaits_wake_up:
+            silence += WAKE_S
         if now - self._changed >= silence:
             return f"the leader has been silent for {silence:g} s"
         return self._reason_without_stream(leader, seen, now)
@@ -134,14 +139,16 @@ class Election:
             return ""
         if not seen.beacon_unknown:
             return "no leader has been seen yet"
-        is_silent = now - self._changed >= self._silence
-        return f"no store has given a leader's beacon for {self._silence:g} s" if is_silent else ""
+        if now - self._changed >= self._silence:
+            return f"no store has given a leader's beacon for {self._silence:g} s"
+        return ""
 
     def _reason_without_stream(self, leader: LeaderStatus, seen: TakeoverObservation, now: float) -> str:
         """Return the reason to take over from a leader that reports, but does not stream from the primary, or ""."""
         is_changing = seen.claimed != self._claimed or leader.state == "between-epochs"
         if is_changing or not seen.production or seen.streams or self._may_be_elsewhere(leader, seen):
-            self._claimed, self._idle = seen.claimed, None
+            self._claimed = seen.claimed
+            self._idle = None
         elif self._idle is None:
             self._idle = now
         elif self._cut_off is not None and now - self._idle >= self._cut_off:
@@ -159,7 +166,8 @@ class Election:
         if self._beat is not None and beat > self._beat and self._shows_another(leader, seen):
             self._beats_elsewhere += 1
             self._beats_needed = _BEATS_AFTER_PROMOTION if self._is_promoted(leader) else _BEATS_ELSEWHERE
-        self._beat, self._changed = beat, now
+        self._beat = beat
+        self._changed = now
 
     def _may_be_elsewhere(self, leader: LeaderStatus, seen: TakeoverObservation) -> bool:
         """Decide whether the beacon leaves open that the leader streams from production, and ours is another server."""

@@ -112,8 +112,10 @@ class Epoch:
                 self.appender.set_window(wide=False)
                 await busy.wait()
             busy.clear()
-            self.appender.set_window(wide=not await self._deps.gate(Feature.WIDE_WINDOW))
-            await self._deps.clock.sleep(_FRUGAL_WINDOW_REVIEW_S if self._deps.is_frugal else _WINDOW_REVIEW_S)
+            obstacle = await self._deps.gate(Feature.WIDE_WINDOW)
+            self.appender.set_window(wide=not obstacle)
+            review_s = _FRUGAL_WINDOW_REVIEW_S if self._deps.is_frugal else _WINDOW_REVIEW_S
+            await self._deps.clock.sleep(review_s)
 
     async def look_for_newer(self) -> bool:
         """Read the leader's beacon from all stores, and raise Fenced if a server with a higher epoch has written it.

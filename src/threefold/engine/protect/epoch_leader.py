@@ -48,7 +48,8 @@ class Leader:
         self._voters = Voters(deps, self.epoch, joining_store(deps, log, leadership))
         self._watch: PrimaryWatch | None = None
         if active.primary is not None:
-            sync, system = deps.durability.max_lag is None, leadership.system_identifier
+            sync = deps.durability.max_lag is None
+            system = leadership.system_identifier
             self._watch = PrimaryWatch(active.primary, deps, sync=sync, system_identifier=system, line=self.epoch.line)
             self._watch.on_state = self.epoch.stream.observe
         self.beacon = LeaderBeacon(deps, self.epoch, active, self._voters, self._watch)
@@ -62,7 +63,8 @@ class Leader:
         """
         background = asyncio.create_task(self._run_background_tasks())
         stream = asyncio.create_task(work)
-        fenced, ended = False, "stopped"
+        fenced = False
+        ended = "stopped"
         try:
             await asyncio.wait({background, stream}, return_when=asyncio.FIRST_COMPLETED)
             for task in (background, stream):
@@ -112,7 +114,8 @@ class Leader:
 
         The error arrives in an exception group.
         """
-        epoch, voters = self.epoch, self._voters
+        epoch = self.epoch
+        voters = self._voters
         optional = background_tasks({"window": epoch.adjust_window}, self._deps.clock, self._deps.report)
         async with optional, asyncio.TaskGroup() as group:
             for task in (

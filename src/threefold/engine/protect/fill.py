@@ -86,7 +86,9 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
     # The notice of an upgrade comes first, because its readers count the answer of a store that is still being filled.
     pass_.complete = await copy_notice({each.name: each for each in (target, *sources)}, [target.name], keyring)
     # Objects that were replaced or are being pruned must not be copied back from a store that still has them.
-    replaced = await obsolete_keys_on([target, *sources], keyring) if "keys" in prefixes else frozenset[str]()
+    replaced: set[str] = set()
+    if "keys" in prefixes:
+        replaced = await obsolete_keys_on([target, *sources], keyring)
     for prefix in prefixes:
         # All sources are listed once, and before the target: a pass must not follow what the leader writes meanwhile.
         listings = await asyncio.gather(*(_list_sizes(source, prefix) for source in answering))
@@ -94,7 +96,8 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
         if have is None:
             pass_.complete = False
             break
-        have |= _deferred([sizes or {} for sizes in listings], first_deferred) if first_deferred else set()
+        if first_deferred:
+            have |= _deferred([sizes or {} for sizes in listings], first_deferred)
         for source, sizes in zip(list(answering), listings, strict=True):
             if sizes is None:
                 pass_.complete = False
@@ -102,7 +105,8 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
                 continue
             wanted = {key for key in sizes.keys() - have - replaced if not postpones(key, sizes[key])}
             if wanted and Care.PRUNE in kind_of(prefix).care:
-                wanted -= (await read_marks([target, *sources], keyring)).intent_keys()
+                marks = await read_marks([target, *sources], keyring)
+                wanted -= marks.intent_keys()
             have |= await pass_.copy(source, sorted(wanted))
             if pass_.target_fails:
                 return FillResult(pass_.objects, pass_.bytes, complete=False)
@@ -242,7 +246,8 @@ class _Pass:
                 if await self._copy(source, key):
                     there.add(key)
 
-        for small, parallel in ((True, _PARALLEL_SMALL), (False, 1 if is_memory_short() else _PARALLEL_LARGE)):
+        parallel_large = 1 if is_memory_short() else _PARALLEL_LARGE
+        for small, parallel in ((True, _PARALLEL_SMALL), (False, parallel_large)):
             left = iter([key for key in wanted if _is_small(key) is small])
             await asyncio.gather(*(work(left) for _ in range(parallel)))
         return there
@@ -291,7 +296,8 @@ class _Pass:
         try:
             body = await self._read(source, key)
             if not isinstance(body, bytes):
-                self.complete = self.complete and not isinstance(body, Unknown)
+                if isinstance(body, Unknown):
+                    self.complete = False
                 return False
             # Decrypting a pack or a segment is slow, so it runs in a thread. Codecs are not thread-safe.
             if not await asyncio.to_thread(_may_be_copied, key, body, self._keyring, self._codec.fork(), self._counts):
@@ -305,7 +311,8 @@ class _Pass:
             self.target_fails = True
             return False
         if isinstance(answer, Stored):
-            self.objects, self.bytes = self.objects + 1, self.bytes + len(body)
+            self.objects += 1
+            self.bytes += len(body)
             self._progress(len(body))
         return True
 

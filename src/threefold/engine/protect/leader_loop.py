@@ -92,7 +92,9 @@ class LeaderLoop:
     @property
     def stream(self) -> Stream | None:
         """Return the stream of the primary's WAL, or None unless this server owns an epoch and is connected."""
-        return self._epoch.stream if self._epoch is not None and self._epoch.stream.connected else None
+        if self._epoch is None or not self._epoch.stream.connected:
+            return None
+        return self._epoch.stream
 
     @property
     def primary_lost(self) -> bool:
@@ -120,7 +122,9 @@ class LeaderLoop:
                     if not by_catch_up:
                         raise
                     self._deps.report("a catch-up has fenced the log: a replica is about to be promoted")
-                    take_over, fenced, switched = False, not last, False
+                    take_over = False
+                    fenced = not last
+                    switched = False
         finally:
             await self._barred.stop()
             await self._new_parts.stop()
@@ -140,14 +144,16 @@ class LeaderLoop:
                 await self._barred.stop()
                 if self._gate.is_chosen or (self._gate.is_owed_the_log and not fenced):
                     may_claim = may_begin_part = True
-                if not may_claim or (new_part and not may_begin_part):
+                needs_election = not may_claim or (new_part and not may_begin_part)
+                if needs_election:
                     outcome = await self._elect(link, timeouts, fenced=fenced, new_part=new_part)
                     may_claim = outcome in {Outcome.AT_ONCE, Outcome.AFTER_WAIT}
                     may_begin_part = may_claim and new_part
                     if outcome is not Outcome.AT_ONCE:
                         continue  # stores may have lost their data during the wait: read again which of them vote
                 leadership = await self._connector.while_primary(self._begin(candidate, link, may_begin_part))
-                fenced, may_begin_part = False, take_over
+                fenced = False
+                may_begin_part = take_over
             except (Unavailable, MembershipChangedError) as error:
                 may_claim = may_begin_part = take_over
                 fenced = fenced and not isinstance(error, Barred)
@@ -194,11 +200,14 @@ class LeaderLoop:
 
         Returns the log, the attempt, and whether the comparison found that a new part has to begin.
         """
-        async with start_turn(self._deps.clock) if compare and not self._log_id else nullcontext():
+        is_first_comparison = compare and not self._log_id
+        turn = start_turn(self._deps.clock) if is_first_comparison else nullcontext()
+        async with turn:
             log = await self._log(link)
             self._log_id = log.format.log
             candidate = self._candidate(log, link)
-            return log, candidate, compare and await candidate.compare_with_log() is not None
+            new_part = await candidate.compare_with_log() if compare else None
+            return log, candidate, new_part is not None
 
     async def _begin(self, candidate: Candidate, link: ReplicationLink, may_begin_part: bool) -> Leadership:
         """Make sure that the primary has our replication slot, and then let the candidate claim and begin an epoch."""
@@ -313,7 +322,8 @@ class LeaderLoop:
 
         The first epoch drains what an earlier process left in the spool, or sets it aside.
         """
-        deps, spool_place = self._deps, self._deps.spool
+        deps = self._deps
+        spool_place = self._deps.spool
         if spool_place is None:
             return None
         return SpoolManager(
@@ -325,12 +335,12 @@ class LeaderLoop:
 
         No log is created if a store is being replaced, or ever was.
         """
-        deps, identity = self._deps, await link.identify()
-        new = NewLog(identity.system_id, parse_size(await link.show("wal_segment_size")), self._wrapped_key)
-        may_found = deps.named is None and not deps.membership.generation
-        return await open_or_create_log(
-            deps.stores, deps.keyring, deps.clock, deps.report, new if may_found else None, deps.membership
-        )
+        deps = self._deps
+        identity = await link.identify()
+        wal_segment_bytes = parse_size(await link.show("wal_segment_size"))
+        may_create = deps.named is None and not deps.membership.generation
+        new = NewLog(identity.system_id, wal_segment_bytes, self._wrapped_key) if may_create else None
+        return await open_or_create_log(deps.stores, deps.keyring, deps.clock, deps.report, new, deps.membership)
 
 
 class _NewParts:

@@ -90,15 +90,18 @@ class ProductionGate:
 
     async def judge(self, link: ReplicationLink, log: Log, compared: ComparedLog, *, after_fence: bool) -> None:
         """Find out the standing of the primary at ``link``. Raises Unavailable if it is unknown."""
-        before, self._log = self._log, compared
+        before = self._log
+        self._log = compared
         if not after_fence:  # before the chain, which then has the succession of the beacon's epoch
             self._leader = await read_leader(self._deps.stores, self._deps.keyring)
         self._chain = await self._stored(log).read(self._chain)
         self.server = await self._read_server(link)
-        # A fence also settles entries that were never confirmed, and those are no sign of life.
+        head = replace(compared.head, life=life_of(self._leader))
         has_grown = (compared.head.part, compared.end) > (before.head.part, before.end)
-        end = before.head.end if after_fence and not has_grown else compared.head.end
-        self._log = replace(compared, head=replace(compared.head, end=end, life=life_of(self._leader)))
+        if after_fence and not has_grown:
+            # A fence also settles entries that were never confirmed, and those are no sign of life.
+            head = replace(head, end=before.head.end)
+        self._log = replace(compared, head=head)
         self.standing = standing_of(self.server, self._chain, self._log.head)
         if self.standing.role is Role.COPY and not self.is_chosen:
             await self.remember_meeting(link)
@@ -132,6 +135,7 @@ class ProductionGate:
         if cause in _REPLACING and not self._has_announced:
             raise Unavailable("the primary's standing has changed since the claim", hint="this is retried")
         if cause is None and await self._may_be_overtaken(log, epoch):
+            # A fence does not stop a record that is on its way. Taking its number does.
             cause = Cause.CONTINUATION
         await self._settle_last_record(log, epoch, adds=cause is not None)
         if self.is_chosen and cause in {None, Cause.CONTINUATION}:
@@ -144,7 +148,8 @@ class ProductionGate:
             self._chain += (succession,)
             self._deps.report("succession stored", number=succession.number, cause=str(cause), server=self.server.id)
         await self._keep_last_choice(link)
-        self.standing, self._reported = Standing(Role.PRODUCTION), None
+        self.standing = Standing(Role.PRODUCTION)
+        self._reported = None
         self._publish()
 
     async def remember_meeting(self, link: ReplicationLink) -> None:
@@ -237,7 +242,8 @@ class ProductionGate:
         """
         if not self._chain or not self._chain[-1].system:
             return
-        last, head = self._chain[-1], self._log.head
+        last = self._chain[-1]
+        head = self._log.head
         if last.epoch > epoch:
             raise Fenced(f"epoch {epoch} was ended by another DRaaS server before it started")
         if adds or last.epoch > head.epoch or not head.is_beyond(last.log_end):

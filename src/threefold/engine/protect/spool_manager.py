@@ -100,7 +100,9 @@ class SpoolManager:
         spool = self.spool
         if spool is None or (spool.log, spool.declaration.timeline) != (log, timeline):
             return None
-        return spool if spool.declaration.switch == self._switch and spool.start <= at else None
+        if spool.declaration.switch != self._switch or spool.start > at:
+            return None
+        return spool
 
     def adopt(self, appender: Appender, *, fits: bool) -> None:
         """Take an existing spool into a new epoch, so that its WAL is fed to the epoch's ``appender``.
@@ -108,7 +110,8 @@ class SpoolManager:
         ``fits`` is the candidate's finding whether the spool continues the log. If it does not, the spool is set aside
         and the possible loss is logged.
         """
-        self.active, self.kept = False, None
+        self.active = False
+        self.kept = None
         self._settled = lambda: appender.settled
         spool = self.spool
         if spool is None:
@@ -135,14 +138,17 @@ class SpoolManager:
 
         These bytes may be confirmed only after they are on disk, and the declaration was sent to the stores.
         """
-        settled, wal = appender.settled, appender.unsettled_wal()
-        spool, self.active = self.spool, True
+        settled = appender.settled
+        wal = appender.unsettled_wal()
+        spool = self.spool
+        self.active = True
         if spool is not None and spool.end <= settled:
             self._retire(spool)
             spool = None
         elif spool is not None:  # the spool was not drained completely
             wal = wal[spool.end - settled :]
-        self.taken = Lsn((spool.end if spool else settled) + len(wal))
+        wal_start = spool.end if spool else settled
+        self.taken = Lsn(wal_start + len(wal))
         async with self._lock:
             if spool is None:
                 at = self._clock.now().isoformat(timespec="seconds")
@@ -187,7 +193,9 @@ class SpoolManager:
 
     def _end(self, spool: SpoolFile) -> None:
         """Close a spool that is full and drained. A spool never shrinks, so new WAL goes to the log directly."""
-        self.active, self.taken, self._full = False, spool.end, False
+        self.active = False
+        self.taken = spool.end
+        self._full = False
         self._retire(spool)
 
     async def _put(self, spool: SpoolFile, data: bytes) -> bytes:
@@ -270,7 +278,8 @@ class SpoolManager:
 
         The file is renamed. `declare` informs the stores, and then deletes the file.
         """
-        self.spool, self.kept = None, None
+        self.spool = None
+        self.kept = None
         self._drained[spool.retire()] = replace(spool.declaration, end=spool.end)
 
     async def _declare_drained(self) -> None:

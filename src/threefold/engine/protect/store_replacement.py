@@ -72,7 +72,7 @@ async def change_membership(
     The epoch is begun on both stores that stay, and they get the notice of the change. Raises Unavailable unless both
     answer, Fenced if another process takes over, and MembershipChangedError if ``before`` is no longer in force.
     """
-    both = (after if after.is_joint else before).stores
+    both = after.stores if after.is_joint else before.stores
     driver = Driver({name: stores[name] for name in both}, clock)
     statuses = await driver.run(read_store_statuses(both), timeout_s=READ_TIMEOUT_S)
     log = agreed_format(statuses, keyring, QUORUM)
@@ -181,7 +181,10 @@ class JoiningStore:
         Its address may have been changed to that of another store. One copy would then count as two, or be deleted
         with the store that leaves. That one is often unreachable, so it need not answer.
         """
-        for store in [*self.staying, *([self.leaving] if self.leaving else [])]:
+        others = list(self.staying)
+        if self.leaving:
+            others.append(self.leaving)
+        for store in others:
             theirs = await store.read(object_keys.FORMAT)
             if isinstance(theirs, Unknown) and store is not self.leaving:
                 return False

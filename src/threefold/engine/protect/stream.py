@@ -126,7 +126,9 @@ class Stream:
 
     def oldest_waiting(self) -> float:
         """Return for how many seconds the oldest unsettled WAL has waited for the stores; 0 if all is settled."""
-        return max(self._clock.monotonic() - self._arrivals[0].due, 0.0) if self._arrivals else 0.0
+        if not self._arrivals:
+            return 0.0
+        return max(self._clock.monotonic() - self._arrivals[0].due, 0.0)
 
     def lag_s(self) -> float:
         """Return the age of the oldest commit that may be unsettled. Under ``async``, it includes the gathering."""
@@ -144,7 +146,8 @@ class Stream:
         """Send the WAL that is held back."""
         now = self._clock.monotonic()
         if self._is_holding(now):
-            self._arrivals[-1].due, self._writer.appender.gather_until = now, -inf
+            self._arrivals[-1].due = now
+            self._writer.appender.gather_until = -inf
             self._writer.pump()
 
     def _is_holding(self, now: float) -> bool:
@@ -155,7 +158,9 @@ class Stream:
     def received(self) -> Lsn:
         """Return the LSN at the end of the received WAL, where the primary has to continue."""
         spooling = self._spooling
-        return spooling.taken if spooling is not None and spooling.active else self._writer.appender.received
+        if spooling is not None and spooling.active:
+            return spooling.taken
+        return self._writer.appender.received
 
     @property
     def spools(self) -> bool:
@@ -178,8 +183,10 @@ class Stream:
     @property
     def stalled(self) -> bool:
         """Return whether WAL waits and nothing has settled for `STALLED_S`, as when two stores do not answer."""
-        quiet = self._clock.monotonic() - max(self._moved, self._arrivals[0].due) if self._arrivals else 0.0
-        return quiet > STALLED_S and not self.waits_for_line
+        if not self._arrivals:
+            return False
+        quiet_s = self._clock.monotonic() - max(self._moved, self._arrivals[0].due)
+        return quiet_s > STALLED_S and not self.waits_for_line
 
     @property
     def waits_for_line(self) -> bool:
@@ -188,7 +195,10 @@ class Stream:
         After the line has become slower, the entries in flight need many seconds. Only their bytes show progress then.
         """
         appender = self._writer.appender
-        if not appender.line.is_backed_up or sum(not queue.failures for queue in appender.queues.values()) < QUORUM:
+        if not appender.line.is_backed_up:
+            return False
+        working_stores = sum(not queue.failures for queue in appender.queues.values())
+        if working_stores < QUORUM:
             return False
         return appender.line.is_full(self._clock.monotonic()) or CONNECTIONS.is_uploading()
 
@@ -223,6 +233,7 @@ class Stream:
                 else:
                     self._offer(got, self._clock.monotonic())
                 if link.drained and not self.spools:
+                    # From here on `_readable` takes the WAL, until it meets a case that needs this loop.
                     self._watch = link.watch(self._readable)
                     await self._watch.run()
                     self._watch = None
@@ -236,7 +247,9 @@ class Stream:
 
         This callback of the event loop is the short path of a commit. It leaves all rare cases to `run`.
         """
-        link, watch, appender = self._link, self._watch, self._writer.appender
+        link = self._link
+        watch = self._watch
+        appender = self._writer.appender
         if link is None or watch is None:
             return
         if appender.buffered >= BUFFER_BYTES_MAX or (self._spooling is not None and self._spooling.active):
@@ -261,11 +274,12 @@ class Stream:
         if self._is_holding(now):
             self._arrivals[-1].end = end
         else:
-            hold_s = 0.0 if appender.buffered else hold_s  # earlier WAL waits for a slot, and a commit may wait for it
+            if appender.buffered:  # earlier WAL waits for a slot, and a commit may wait for it
+                hold_s = 0.0
             self._arrivals.append(_Arrival(end, now, now + hold_s))
         appender.gather_until = self._arrivals[-1].due if hold_s else -inf
         self._writer.offer(*parts)
-        if not self._is_holding(now):
+        if not self._is_holding(now):  # the appender ends the gathering once it has enough WAL
             self._arrivals[-1].due = now
         self._remember(parts)
         if self._durability.max_lag is None:
@@ -312,7 +326,7 @@ class Stream:
         """Keep the last bytes of the received WAL for `last`."""
         for part in parts:
             self._last += part[-KNOWN_BY_BYTES:]
-        if len(self._last) > 2 * KNOWN_BY_BYTES:
+        if len(self._last) > 2 * KNOWN_BY_BYTES:  # with the slack, most commits cut nothing off
             del self._last[:-KNOWN_BY_BYTES]
 
     def settled(self, lsn: Lsn) -> None:
@@ -342,11 +356,12 @@ class Stream:
         if self._link is None:
             return
         appender = self._writer.appender
-        lag = self._durability.max_lag
-        flushed = appender.settled
-        if self._spooling is not None and self._spooling.kept is not None and not appender.fenced:
-            flushed = max(flushed, self._spooling.kept)
-        written = flushed
-        if lag is not None and self.lag_s() <= lag:
+        max_lag = self._durability.max_lag
+        flushed = appender.settled  # never `received`: a commit returns as soon as this position covers it
+        spooled = self._spooling.kept if self._spooling is not None else None
+        if spooled is not None and not appender.fenced:
+            flushed = max(flushed, spooled)
+        written = flushed  # so that, without ``async``, ``remote_write`` waits for the stores too
+        if max_lag is not None and self.lag_s() <= max_lag:
             written = self.received
         self._link.send_status(written=written, flushed=flushed, applied=_NOWHERE)

@@ -46,7 +46,8 @@ class Voters:
         """Prepare to look after the stores of ``epoch``. ``joining`` is a store that replaces another, if any."""
         self._deps = deps
         self._epoch = epoch
-        self._log, self._appender = epoch.log, epoch.appender
+        self._log = epoch.log
+        self._appender = epoch.appender
         self._filled_missing = dict.fromkeys(epoch.leadership.scope.stores, 0)
         self._filled_bytes = dict.fromkeys(epoch.leadership.scope.stores, 0)
         self._filling = ""
@@ -69,7 +70,8 @@ class Voters:
                 answer = await self._deps.stores[name].read(object_keys.FORMAT)
                 if isinstance(answer, bytes) and self._loss_in(name, answer):  # it may have been damaged in transit
                     again = await self._deps.stores[name].read(object_keys.FORMAT)
-                    answer = answer if isinstance(again, Unknown) else again
+                    if not isinstance(again, Unknown):
+                        answer = again
                 if why := self._loss_in(name, answer):
                     self._appender.drop(name)
                     self._lost[name] = why
@@ -88,7 +90,9 @@ class Voters:
             incarnation = Format.decode(answer).incarnation
         except Damaged as damage:
             return damage.message
-        return "" if incarnation == self._log.incarnations[name] else "the store was emptied and filled again"
+        if incarnation != self._log.incarnations[name]:
+            return "the store was emptied and filled again"
+        return ""
 
     async def _until_check_is_due(self) -> None:
         """Wait until the stores have to be checked for lost data again.
@@ -126,25 +130,40 @@ class Voters:
             await self._deps.clock.sleep(_FILL_PERIOD_S)
             rounds_left -= self._weight_of_round(has_grown=self._appender.received != received)
             received = self._appender.received
-            if sweeps := rounds_left <= 0:
+            sweeps = rounds_left <= 0
+            if sweeps:
                 rounds_left = _SWEEP_EVERY
             for name in self._deps.stores:
-                queue = self._appender.queues.get(name)
-                if queue is None:
-                    await self._admit(name)
-                elif queue.failures:
-                    if queue.failures > 1:
-                        self._away.add(name)
-                elif (lacks := self._is_known_to_lack(name, queue)) or sweeps:
-                    missing, dropped_bytes = queue.missing, queue.dropped_bytes
-                    self._second_looks[name].begin()
-                    if await self._fill(name, may_postpone=not lacks):
-                        self._filled_missing[name], self._filled_bytes[name] = missing, dropped_bytes
-                        self._away.discard(name)
-                        self._joined.discard(name)
-                        on_filled()
+                await self._look_after(name, on_filled, sweeps=sweeps)
             if self._joining is not None:
                 await self._move(self._joining)
+
+    async def _look_after(self, name: str, on_filled: Callable[[], None], *, sweeps: bool) -> None:
+        """Take one round's step for a store: admit it, note that it is away, or fill it.
+
+        With ``sweeps``, the store is compared with the others even if nothing is known to be missing.
+        """
+        queue = self._appender.queues.get(name)
+        if queue is None:
+            await self._admit(name)
+            return
+        if queue.failures:
+            if queue.failures > 1:
+                self._away.add(name)
+            return
+        lacks = self._is_known_to_lack(name, queue)
+        if not (lacks or sweeps):
+            return
+        # These are read before the filling: what the store misses during it needs another pass.
+        missing = queue.missing
+        dropped_bytes = queue.dropped_bytes
+        self._second_looks[name].begin()
+        if await self._fill(name, may_postpone=not lacks):
+            self._filled_missing[name] = missing
+            self._filled_bytes[name] = dropped_bytes
+            self._away.discard(name)
+            self._joined.discard(name)
+            on_filled()
 
     def _is_known_to_lack(self, name: str, queue: SendQueue) -> bool:
         """Return whether a voting store has missed objects, was away, or has just joined."""
@@ -161,17 +180,22 @@ class Voters:
         Does nothing while a store that stays fails, or while commits wait. Raises MembershipChangeError when the
         joining store is ready for the next membership.
         """
-        now, named = self._deps.membership, self._deps.named
+        now = self._deps.membership
+        named = self._deps.named
         after = named.following(now) if named else None
-        queues = [
-            self._appender.queues.get(name) for name in (after.stores if after and after.is_joint else now.stores)
-        ]
-        well = all(queue is not None and not queue.failures for queue in queues)
-        if after is None or not well or self._epoch.stream.spools or self._epoch.stream.oldest_waiting() > WAITING_S:
+        if after is None:
+            return
+        staying = after.stores if after.is_joint else now.stores
+        queues = [self._appender.queues.get(name) for name in staying]
+        are_well = all(queue is not None and not queue.failures for queue in queues)
+        if not are_well or self._epoch.stream.spools or self._epoch.stream.oldest_waiting() > WAITING_S:
             return
         counts = self._epoch.counted_entries()
         with background_rules(Rules(paused=self._log_needs_line)):
-            is_ready = await (joining.last(counts) if now.is_joint else joining.ahead(counts))
+            if now.is_joint:
+                is_ready = await joining.last(counts)
+            else:
+                is_ready = await joining.ahead(counts)
         if is_ready:
             self._deps.report("moving to another store", leaving=after.leaving, joining=after.joining)
             raise MembershipChangeError(after)
@@ -186,28 +210,47 @@ class Voters:
             return
         # The same query as at the start of an epoch: a store that is too slow for it would end one epoch after another.
         seen = await self._epoch.driver.run(read_store_statuses(tuple(self._deps.stores)))
-        store, found = self._deps.stores[name], seen.members.get(name)
+        found = seen.members.get(name)
         if found is not None:
-            was_misread = name in self._maybe_misread and found.incarnation == self._log.incarnations[name]
-            if (name in self._lost and not was_misread) or not self._is_ours(name, found):
-                return
-            # The store has its data. If commits wait for a second store it is admitted now, and filled later.
-            if self._epoch.stream.oldest_waiting() <= WAITING_S and not await self._fill(name):
-                return
-        elif name not in seen.uninitialised or not await self._fill(name):
-            return
+            may_vote = await self._prepare_returning(name, found)
+        elif name in seen.uninitialised:
+            may_vote = await self._prepare_empty(name)
         else:
-            proof = await probe(store, self._deps.clock)
-            if not proof.passed:
-                if proof.answers:  # the store answers, so the failure is not a matter of reachability
-                    self._refuse(name, proof.refusal)
-                return
-            try:
-                await admit(store, self._log.format, self._deps.clock)
-            except Unavailable:
-                return
-        self._deps.report("store votes again from the next epoch on", store=name)
-        raise NewEpochError
+            may_vote = False
+        if may_vote:
+            self._deps.report("store votes again from the next epoch on", store=name)
+            raise NewEpochError
+
+    async def _prepare_returning(self, name: str, found: Format) -> bool:
+        """Check and fill a store that has the ``format`` object ``found``, and return whether it may vote."""
+        was_misread = name in self._maybe_misread and found.incarnation == self._log.incarnations[name]
+        if name in self._lost and not was_misread:
+            return False
+        if not self._is_ours(name, found):
+            return False
+        # The store has its data. If commits wait for a second store it is admitted now, and filled later.
+        if self._epoch.stream.oldest_waiting() > WAITING_S:
+            return True
+        return await self._fill(name)
+
+    async def _prepare_empty(self, name: str) -> bool:
+        """Fill and test a store that has no ``format`` object, give it one, and return whether it may vote.
+
+        That object comes last, because it makes every reader believe the store's "absent".
+        """
+        store = self._deps.stores[name]
+        if not await self._fill(name):
+            return False
+        proof = await probe(store, self._deps.clock)
+        if not proof.passed:
+            if proof.answers:  # the store answers, so the failure is not a matter of reachability
+                self._refuse(name, proof.refusal)
+            return False
+        try:
+            await admit(store, self._log.format, self._deps.clock)
+        except Unavailable:
+            return False
+        return True
 
     def _is_ours(self, name: str, found: Format) -> bool:
         """Decide whether a store's ``format`` object is that of our log. If it is not, the store is refused."""
@@ -275,16 +318,20 @@ class Voters:
         """Describe one store for the beacon. ``refusal`` says why it has accepted no beacon recently, if so."""
         creates = self._deps.health.latency(name, StoreOperation.CREATE, now)
         queue = self._appender.queues.get(name)
+        waiting_bytes = missing = 0
+        error = ""
+        if queue is not None:
+            waiting_bytes = queue.waiting_bytes
+            missing = max(0, queue.missing - self._filled_missing[name])
+            error = queue.reason or refusal
         return StoreLine(
             name=name,
             state=self._state_of(name, queue, refusal),
-            waiting_bytes=queue.waiting_bytes if queue else 0,
-            missing=max(0, queue.missing - self._filled_missing[name]) if queue else 0,
+            waiting_bytes=waiting_bytes,
+            missing=missing,
             p50_ms=round(creates.p50 * 1000, 2) if creates else 0.0,
             p99_ms=round(creates.p99 * 1000, 2) if creates else 0.0,
-            reason=(queue.reason or refusal if queue else "")
-            or self._lost.get(name, "")
-            or self._log.silent.get(name, ""),
+            reason=error or self._lost.get(name, "") or self._log.silent.get(name, ""),
         )
 
     def _state_of(self, name: str, queue: SendQueue | None, refusal: str) -> str:
@@ -293,7 +340,9 @@ class Voters:
         ``queue`` is None for a store that does not vote in this epoch.
         """
         if queue is None:
-            return "filling" if name == self._filling else "lost" if name in self._lost else "not voting"
+            if name == self._filling:
+                return "filling"
+            return "lost" if name in self._lost else "not voting"
         if queue.failures or refusal:
             return "silent"
         if queue.missing <= self._filled_missing[name]:
@@ -307,7 +356,8 @@ def joining_store(deps: Deployment, log: Log, leadership: Leadership) -> Joining
     after = deps.named.following(deps.membership) if deps.named else None
     if after is None:
         return None
-    joint, scope = deps.membership if deps.membership.is_joint else after, leadership.scope
+    joint = deps.membership if deps.membership.is_joint else after
+    scope = leadership.scope
     return JoiningStore(
         name=joint.joining,
         target=deps.all_stores[joint.joining],
