@@ -45,6 +45,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.postgres_versions import require_known
 from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted
+from threefold.postgres.replication.connection import Identity
 from threefold.postgres.replication.messages import (
     ArchiveData,
     ArchiveStarted,
@@ -113,20 +114,21 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     cannot be checked. Raises Damaged if the received data differs from what the server sent. Raises Refused if the
     server would omit a tablespace, or has damaged pages that are not allowed. The summary lists allowed ones.
     """
-    began, started = clock.monotonic(), clock.now()
+    began = clock.monotonic()
+    started = clock.now()
     pace = pace or Pace(clock)
     snapshot = new_snapshot_id(started, clock.new_id())
-    identity = await link.identify()
-    major = int(await link.show("server_version_num")) // 10000
-    require_known(major, "the server")
-    segment_size = parse_size(await link.show("wal_segment_size"))
-    data_checksums = await link.show("data_checksums")
+    facts = await _read_facts(link)
     record = await _recorded(server, progress) if server else None
 
     progress.step("snapshot-known", "looking up what the stores already hold", unit="chunks")
     known = await _reusable_chunks(vault)
-    parent = await choose_parent(link.show, identity, vault, known, incremental) if incremental else _FULL_ON_REQUEST
-    await refuse_omitted_tablespaces(dsn, major, progress)
+    parent: Parent | NoParent = _FULL_ON_REQUEST
+    if incremental:
+        parent = await choose_parent(link.show, facts.identity, vault, known, incremental)
+    await refuse_omitted_tablespaces(dsn, facts.major, progress)
+
+    # Steps 1 and 2: the files are received and checked, and every pack reaches two stores.
     async with Uploads(vault.stores, clock, in_memory=PACKS_IN_FLIGHT) as uploads:
         with Intake(vault, known, uploads, pace, max_memory) as intake:
             backup = await _start(link, f"threefold {snapshot}", parent, progress)
@@ -135,23 +137,23 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
             await intake.finish()
         return_free_pages()  # the servers need memory now: the end of a base backup completes a segment of the log
         backup.check(intake)
-        damaged = () if ended.failed is None else await with_relations(ended.failed, dsn)
-        role = "standby" if isinstance(link, ViaStandby) else "primary"
-        found = ServerDamage(role, f"{identity.system_id}/{ended.timeline}", clock.now().isoformat(), damaged)
-        if not await record_damage(vault.stores, vault.keyring, clock, found, backup.unread()) and damaged:
+        damage = await _damage_of(link, facts.identity, ended, dsn, clock)
+        # This is also recorded without damage, which withdraws the findings of an earlier snapshot.
+        is_recorded = await record_damage(vault.stores, vault.keyring, clock, damage, backup.unread())
+        if damage.files and not is_recorded:
             progress.note("`threefold status` will not show the damaged pages: too few stores answer")
         progress.step("snapshot-settle", "waiting for the copies and for the WAL that belongs to them", unit="objects")
         await pace.finish(uploads)
     return_free_pages()  # the manifest consists of small objects, which cannot reuse the buffers
-    if damaged and not allow_damaged_pages:
-        raise Refused(f"no snapshot was stored, because {found.text}", hint=found.hint)
+    if damage.files and not allow_damaged_pages:
+        raise Refused(f"no snapshot was stored, because {damage.text}", hint=damage.hint)
 
     summary = Summary(
         id=snapshot,
         label=backup.label,
-        system_identifier=identity.system_id,
-        major=major,
-        segment_size=segment_size,
+        system_identifier=facts.identity.system_id,
+        major=facts.major,
+        segment_size=facts.segment_size,
         timeline=backup.started.timeline,
         start=backup.started.lsn,
         stop=ended.lsn,
@@ -159,29 +161,30 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
         stopped=stopped,
         size=sum(file.size for file in intake.files),
         files=len(intake.files),
-        tablespaces=tuple(
-            Tablespace(space.oid, space.location) for space in backup.started.tablespaces if space.oid is not None
-        ),
-        damaged_pages=damaged,
+        tablespaces=backup.tablespaces(),
+        damaged_pages=damage.files,
     )
     manifest = backup.manifest(summary, intake)
     reused = [known[name] for name in manifest.names if name in known]
     if clock.monotonic() - began > _RECHECK_AFTER_S:
         await _check_reused_packs(vault, reused)
-    summary = replace(manifest.summary, part=await settled(ended.lsn) or 0)
+
+    # Step 3: the WAL up to the stop LSN is settled.
+    part = await settled(ended.lsn)
+    summary = replace(manifest.summary, part=part or 0)
     if isinstance(backup.parent, Parent):
         backup.parent.check_continued_by(summary)
     if record is not None:
         wal_mtime = None if isinstance(link, ViaStandby) else intake.wal_mtime
         record = completed(record, {file.path for file in manifest.files}, wal_mtime, progress)
     # Without `data_checksums`, a build that does not know the mark takes no incremental snapshot from this one.
-    manifest = replace(manifest, summary=summary, server=record, data_checksums=None if damaged else data_checksums)
+    data_checksums = None if damage.files else facts.data_checksums
+
+    # Step 4: the manifest makes the snapshot visible.
+    manifest = replace(manifest, summary=summary, server=record, data_checksums=data_checksums)
     manifest_bytes, manifest_missing = await vault.publish(manifest)
     await _check_unaffected(vault, manifest, needed_log)
-    missing = {
-        store: (*uploads.missing.get(store, ()), *manifest_missing.get(store, ()))
-        for store in sorted(uploads.missing.keys() | manifest_missing.keys())
-    }
+    missing = _joined_by_store(uploads.missing, manifest_missing)
     return SnapshotInfo(
         summary,
         seconds=clock.monotonic() - began,
@@ -194,6 +197,33 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
         full_reason=backup.parent.reason if isinstance(backup.parent, NoParent) else None,
         slowed_s=pace.yielded_s,
     )
+
+
+@dataclass(frozen=True, slots=True)
+class _ServerFacts:
+    """What the manifest records about the server, read before the base backup starts."""
+
+    identity: Identity
+    major: int
+    segment_size: int
+    data_checksums: str
+
+
+async def _read_facts(link: ServerLink) -> _ServerFacts:
+    """Ask the server who it is, and for the settings that its files depend on. An unknown version is refused."""
+    identity = await link.identify()
+    major = int(await link.show("server_version_num")) // 10000
+    require_known(major, "the server")
+    segment_size = parse_size(await link.show("wal_segment_size"))
+    data_checksums = await link.show("data_checksums")
+    return _ServerFacts(identity, major, segment_size, data_checksums)
+
+
+async def _damage_of(link: ServerLink, identity: Identity, ended: BackupEnded, dsn: str, clock: Clock) -> ServerDamage:
+    """Describe the damaged pages that the server has reported with the end of the backup. There may be none."""
+    files = () if ended.failed is None else await with_relations(ended.failed, dsn)
+    role = "standby" if isinstance(link, ViaStandby) else "primary"
+    return ServerDamage(role, f"{identity.system_id}/{ended.timeline}", clock.now().isoformat(), files)
 
 
 class _Backup:
@@ -247,6 +277,11 @@ class _Backup:
         received = self._changes.received(stored) if self._changes else stored
         check_received(self._text(), received, timeline=self.started.timeline)
 
+    def tablespaces(self) -> tuple[Tablespace, ...]:
+        """Return the tablespaces of the backup. The server also lists the data folder, without an OID."""
+        spaces = self.started.tablespaces
+        return tuple(Tablespace(space.oid, space.location) for space in spaces if space.oid is not None)
+
     def unread(self) -> set[str] | None:
         """Return the paths of the files of which only the changes were read, or None for a full backup."""
         return self._changes.combined_paths() if self._changes else None
@@ -264,12 +299,15 @@ class _Backup:
     async def _read(self, intake: Intake, pace: Pace, progress: Progress) -> BackupEnded | None:
         """Feed the server's tar archives to ``intake`` and keep its manifest. Return the end event, if one arrives."""
         ended: BackupEnded | None = None
-        reader, prefix, reported = TarReader(), "", 0
+        reader = TarReader()
+        prefix = ""
+        reported = 0
         async for event in self._events:
             match event:
                 case ArchiveData():
                     items = reader.feed(event.data)
-                    for item in self._changes.filter(prefix, items) if self._changes else items:
+                    kept = self._changes.filter(prefix, items) if self._changes else items
+                    for item in kept:
                         await intake.take(prefix, item)
                     self.read += len(event.data)
                     if self.read - reported >= CHUNK_BYTES:
@@ -278,7 +316,8 @@ class _Backup:
                         reported = self.read
                 case ArchiveStarted():
                     reader.finish()
-                    reader, prefix = TarReader(), _prefix(event)
+                    reader = TarReader()
+                    prefix = _prefix(event)
                 case ManifestStarted():
                     reader.finish()
                     progress.advance(self.read - reported)
@@ -291,11 +330,19 @@ class _Backup:
         return ended
 
 
+def _joined_by_store(
+    first: Mapping[str, Sequence[str]], second: Mapping[str, Sequence[str]]
+) -> dict[str, tuple[str, ...]]:
+    """Join two lists of object keys for each store that either of them names."""
+    return {store: (*first.get(store, ()), *second.get(store, ())) for store in sorted(first.keys() | second.keys())}
+
+
 async def _reusable_chunks(vault: Vault) -> dict[bytes, ChunkLocation]:
     """Return the chunks that the stores have, except those in packs that are known to be damaged on all of them."""
     known = await vault.known_chunks()
     with suppress(Unavailable):  # the record then keeps naming the pack, and another snapshot follows
-        if damaged := set((await read_integrity(vault.stores, vault.keyring)).of(DATABASE).keys):
+        integrity = await read_integrity(vault.stores, vault.keyring)
+        if damaged := set(integrity.of(DATABASE).keys):
             return {name: place for name, place in known.items() if packs.pack_key(place.pack) not in damaged}
     return known
 
@@ -303,7 +350,8 @@ async def _reusable_chunks(vault: Vault) -> dict[bytes, ChunkLocation]:
 async def _start(link: ServerLink, label: str, parent: Parent | NoParent, progress: Progress) -> _Backup:
     """Start the base backup. If the server refuses an incremental one, start a full one."""
     progress.step("snapshot-checkpoint", "waiting for the server's checkpoint", unit="checkpoints")
-    events = link.base_backup(label=label, previous=parent.manifest_to_upload() if isinstance(parent, Parent) else None)
+    previous = parent.manifest_to_upload() if isinstance(parent, Parent) else None
+    events = link.base_backup(label=label, previous=previous)
     try:
         started = await anext(events, None)
     except (Refused, BadInput) as error:
@@ -312,8 +360,11 @@ async def _start(link: ServerLink, label: str, parent: Parent | NoParent, progre
         return await _start(link, label, parent.refusal(error), progress)
     if not isinstance(started, BackupStarted):
         raise _ended_early()
-    with standby_errors() if isinstance(link, ViaStandby) else nullcontext():
-        changes = await parent.changes_until(started.lsn) if isinstance(parent, Parent) else None
+    if not isinstance(parent, Parent):
+        return _Backup(label, started, events, parent, None)
+    errors_explained = standby_errors() if isinstance(link, ViaStandby) else nullcontext()
+    with errors_explained:
+        changes = await parent.changes_until(started.lsn)
     return _Backup(label, started, events, parent, changes)
 
 
