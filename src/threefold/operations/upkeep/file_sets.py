@@ -79,7 +79,8 @@ def _gaps(snapshots: Collection[Summary]) -> Iterator[Gap]:
     """Yield the period after each single moment, up to the start of any later snapshot."""
     ordered = sorted(snapshots, key=lambda each: (each.part, each.stop))
     for count in range(1, len(ordered)):
-        earlier, later = ordered[:count], ordered[count:]
+        earlier = ordered[:count]
+        later = ordered[count:]
         last = earlier[-1]
         if all(each.is_single for each in earlier if each.part == last.part):
             yield Gap(

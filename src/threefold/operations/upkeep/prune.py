@@ -32,7 +32,6 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM, STORES
-from threefold.kernel.output import words
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.operations.upkeep.file_sets import PrunedSet, by_set, horizon_of
@@ -133,7 +132,7 @@ class Prune:
         active_marks = [mark for mark in marks.marks if mark not in superseded]
         due = [mark for mark in active_marks if self._times.age(mark) >= self._policy.grace]
         report.waiting = sum(len(mark.keys) for mark in active_marks if mark not in due)
-        self._add_notes(report, seen)
+        report.explain_what_stays(seen)
         for mark in due:
             if dry_run:
                 report.due += sorted(await self._deletable(mark.keys & seen.verdict.keys, seen.survey, report))
@@ -151,9 +150,8 @@ class Prune:
         report.marked = sorted(seen.verdict.keys - marks.marked_keys())
         report.marked_bytes = total_bytes(seen.survey, report.marked)
         if report.marked and not dry_run:
-            await self._put(
-                self._times.dated(self._times.new_id(), frozenset(report.marked), tuple(sorted(seen.verdict.kept)))
-            )
+            kept = tuple(sorted(seen.verdict.kept))
+            await self._put(self._times.dated(self._times.new_id(), frozenset(report.marked), kept))
         return report
 
     async def _check_listings(self, marks: Sequence[Mark], seen: SurveyResult) -> None:
@@ -171,7 +169,7 @@ class Prune:
 
     # --- deleting ---
 
-    async def _process_mark(  # noqa: C901 - a step of the protocol, whose order is its safety
+    async def _process_mark(
         self, mark: Mark, expired: Sequence[str], before: SurveyResult, report: PruneReport
     ) -> None:
         """Delete the objects of one due mark that are still unneeded, then remove or narrow the mark.
@@ -182,7 +180,8 @@ class Prune:
         intent_keys = list(expired)
         due = mark.keys & before.verdict.keys
         candidates = frozenset(await self._deletable(due, before.survey, report))
-        to_delete, undecided = frozenset[str](), mark.keys & before.files.undecided
+        to_delete = frozenset[str]()
+        undecided = mark.keys & before.files.undecided
         if candidates:
             self._progress.step("prune-delete", "deleting what was marked", total=len(candidates), unit="objects")
             first_intent = intent = await self._write_intent(mark, candidates)
@@ -197,43 +196,53 @@ class Prune:
             except ThreefoldError:
                 await self._delete_everywhere(sorted({first_intent.key, intent.key}))  # nothing was deleted by them
                 raise
-            report.away |= seen.away
-            available = [store for name, store in self._stores.items() if name not in report.away]
-            deleting = (self._delete(store, to_delete, seen.survey, report, intent) for store in available)
-            # Wait for all stores before raising an error, so that no delete continues in the background.
-            ended = await asyncio.gather(*deleting, return_exceptions=True)
+            errors = await self._delete_on_available_stores(to_delete, seen, report, intent)
             if intent is not first_intent or not to_delete:
                 # Remove the first intent: it also names the spared objects, and scrub and store fill do not copy
                 # objects that an intent names. Remove it only now: a process that listed the intents before the
                 # narrower one was written must still find the first one, or see that the objects are deleted.
                 await self._delete_everywhere([first_intent.key])
-                intent_keys = [*expired, *([intent.key] if to_delete else [])]
-            for error in ended:
-                if error is not None:
-                    raise error
+                intent_keys = [*expired, intent.key] if to_delete else list(expired)
+            if errors:
+                raise errors[0]
         waiting = (due - candidates) | undecided
         spared = mark.keys - to_delete - waiting - self._already_deleted(mark, before.survey)
         report.spared += sorted(spared)
         unsure = report.away or any(set(keys) & mark.keys for keys in report.held.values())
-        if unsure or waiting or not report.locked.keys().isdisjoint(mark.keys):
-            # The mark stays for the remaining objects, without the spared ones. If a spared object becomes unneeded
-            # later, a new mark gives it a full grace period.
+        has_locked = not report.locked.keys().isdisjoint(mark.keys)
+        if unsure or waiting or has_locked:  # the remaining objects still need a mark
             if intent_keys != list(expired):
                 await self._delete_everywhere(expired)  # otherwise every run would leave one more intent
-            if not spared:
-                return
-            rest = replace(mark, id=self._times.new_id(), keys=mark.keys - spared)
-            try:
-                await self._put(rest)
-            except Unavailable:
-                report.notes.append(
-                    f"{mark.key} still lists the spared objects: it could not be replaced on two stores"
-                )
+            if not spared or not await self._put_narrower_mark(mark, spared, report):
                 return
         # Remove the intents before their mark: an intent without a mark stays until `_remove_leftovers` removes it a
         # day later. After an unanswered delete the intents stay, because the store may still execute the request.
         await self._delete_everywhere([] if unsure else intent_keys)
         await self._delete_everywhere([mark.key])
+
+    async def _delete_on_available_stores(
+        self, to_delete: frozenset[str], seen: SurveyResult, report: PruneReport, intent: Mark
+    ) -> list[BaseException]:
+        """Delete the objects on all stores that list completely, in parallel, and return the errors."""
+        report.away |= seen.away
+        available = [store for name, store in self._stores.items() if name not in report.away]
+        deleting = (self._delete(store, to_delete, seen.survey, report, intent) for store in available)
+        # Wait for all stores before an error is raised, so that no delete continues in the background.
+        ended = await asyncio.gather(*deleting, return_exceptions=True)
+        return [error for error in ended if error is not None]
+
+    async def _put_narrower_mark(self, mark: Mark, spared: frozenset[str], report: PruneReport) -> bool:
+        """Write a mark of the same time without the ``spared`` objects, and return whether two stores have it.
+
+        If a spared object becomes unneeded later, a new mark gives it a full grace period.
+        """
+        rest = replace(mark, id=self._times.new_id(), keys=mark.keys - spared)
+        try:
+            await self._put(rest)
+        except Unavailable:
+            report.notes.append(f"{mark.key} still lists the spared objects: it could not be replaced on two stores")
+            return False
+        return True
 
     async def _write_intent(self, mark: Mark, keys: frozenset[str]) -> Mark:
         """Write a delete intent for ``keys`` to two stores. Raises Unavailable."""
@@ -253,7 +262,9 @@ class Prune:
 
     async def _delete_everywhere(self, keys: Sequence[str]) -> None:
         """Ask every store to delete these marks or intents, and ignore the answers."""
-        for store in self._stores.values() if keys else ():
+        if not keys:
+            return
+        for store in self._stores.values():
             await store.delete(keys)
 
     async def _remove_leftovers(self, marks: Marks, superseded: Sequence[Mark]) -> None:
@@ -280,7 +291,8 @@ class Prune:
 
     async def _locked(self, keys: Collection[str], survey: Survey) -> dict[str, datetime]:
         """Return those of ``keys`` that are under a retention lock, each with the time its last lock ends."""
-        now, room = self._clock.now(), asyncio.Semaphore(_MAX_CONCURRENT_LOCK_QUERIES)
+        now = self._clock.now()
+        room = asyncio.Semaphore(_MAX_CONCURRENT_LOCK_QUERIES)
         found: dict[str, datetime] = {}
 
         async def ask(key: str, name: str) -> None:
@@ -330,8 +342,8 @@ class Prune:
                 report.away[name] = why
                 return
             if remaining:
-                if remaining - report.locked.keys():
-                    report.held.setdefault(name, []).extend(sorted(remaining - report.locked.keys()))
+                if held := remaining - report.locked.keys():
+                    report.held.setdefault(name, []).extend(sorted(held))
                 if prefix == "snapshots":
                     return  # the store still lists these manifests, so it keeps the packs and segments they reference
 
@@ -393,7 +405,8 @@ class Prune:
         self, thresholds: Thresholds, seen: SurveyResult, report: RepackReport, *, dry_run: bool
     ) -> SurveyResult:
         """Repack sparse packs, then survey again: the old packs are then unneeded."""
-        survey, heads = seen.survey, {name: self._surveyor.manifests[name] for name in seen.verdict.heads}
+        survey = seen.survey
+        heads = {name: self._surveyor.manifests[name] for name in seen.verdict.heads}
         pinned = {
             pack for name in seen.verdict.kept.keys() - heads.keys() for pack in self._surveyor.manifests[name].packs()
         }
@@ -402,26 +415,31 @@ class Prune:
         )
         copies = len(self._stores)
         written_bytes = plan.copied + sum(manifest_bytes(survey, plan.snapshots).values())
-        report.packs, report.snapshots = [each.pack for each in plan.packs], list(plan.snapshots)
-        report.copied_bytes, report.won_bytes = plan.copied * copies, plan.won * copies
+        report.packs = [each.pack for each in plan.packs]
+        report.snapshots = list(plan.snapshots)
+        report.copied_bytes = plan.copied * copies
+        report.won_bytes = plan.won * copies
         if not plan.packs:
             return seen
         old = [*map(packs.pack_key, report.packs), *map(snapshot_key, plan.snapshots)]
         until = await self._locked(old, survey)
         report.locked_until = max(until.values(), default=None)
         if seen.away or copies < STORES:
-            report.put_off = "repacking needs all three stores, and " + (
-                f"{', '.join(seen.away)} does not list all objects" if seen.away else "one is being replaced"
-            )
+            lack = f"{', '.join(seen.away)} does not list all objects" if seen.away else "one is being replaced"
+            report.put_off = f"repacking needs all three stores, and {lack}"
         elif full := self._rooms.too_small_for(written_bytes):
             report.put_off = f"the new packs do not fit on {', '.join(full)}"
         if dry_run or report.put_off:
             return seen
         done = await Repack(self._stores, self._keyring, self._clock, self._progress).run(plan, heads)
-        report.packs, report.revised, report.left, report.put_off = done.packs, done.revised, done.left, done.stopped
+        report.packs = done.packs
+        report.revised = done.revised
+        report.left = done.left
+        report.put_off = done.stopped
         report.copied_bytes = done.copied * copies
+        dead_bytes = sum(each.dead for each in plan.packs if each.pack in done.packs)
         # If the repack stopped early, some manifests still name the old packs, so nothing is saved until a later run.
-        report.won_bytes = 0 if done.stopped else sum(e.dead for e in plan.packs if e.pack in done.packs) * copies
+        report.won_bytes = 0 if done.stopped else dead_bytes * copies
         return await self._surveyor.survey()
 
     async def _expire_files(self, seen: SurveyResult, report: PruneReport) -> SurveyResult:
@@ -430,9 +448,10 @@ class Prune:
             seen = await self._surveyor.survey()
         deleted = set(report.due)
         snapshots = [each for name, each in seen.survey.summaries.items() if snapshot_key(name) not in deleted]
-        repack = self._thresholds is not None and not seen.away and len(self._stores) == STORES
-        repack = repack and not self._rooms.full()
-        takes_manifest = bool(report.deleted) or len(self._stores) - len(self._rooms.too_small_for(0)) >= QUORUM
+        has_all_stores = not seen.away and len(self._stores) == STORES
+        repack = self._thresholds is not None and has_all_stores and not self._rooms.full()
+        stores_with_room = len(self._stores) - len(self._rooms.too_small_for(0))
+        takes_manifest = bool(report.deleted) or stores_with_room >= QUORUM
         for name in sorted(by_set(seen.survey.listed[FILES])):
             if name not in self._file_sets:
                 report.files[name] = PrunedSet("all versions: the set is not in the settings")
@@ -458,19 +477,6 @@ class Prune:
         """Write a mark or an intent to at least two stores. Raises Unavailable."""
         body = encode(mark, self._keyring, nonce_from(self._clock.new_id()))
         await announce(self._stores, mark.key, body)
-
-    def _add_notes(self, report: PruneReport, seen: SurveyResult) -> None:
-        """Explain in the report why objects are kept, and on which stores nothing is deleted."""
-        if seen.verdict.blocked:
-            report.notes.append(f"packs and segments are kept: {seen.verdict.blocked}")
-        if seen.verdict.held_by_epoch:
-            report.notes.append(
-                f"{words.size(seen.verdict.held_by_epoch)} of log are kept because the DRaaS server's epoch began "
-                "before them: a prune can delete them after the next epoch has begun"
-            )
-        report.notes += [
-            f"{name} does not list all objects ({why}): nothing is deleted there" for name, why in seen.away.items()
-        ]
 
 
 def _superseded(marks: Sequence[Mark]) -> list[Mark]:

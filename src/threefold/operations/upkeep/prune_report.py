@@ -7,8 +7,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output import words
 from threefold.operations.upkeep.file_sets import PrunedSet
 from threefold.operations.upkeep.repack import RepackReport
+from threefold.operations.upkeep.survey import SurveyResult
 from threefold.storage.quorum.objects import ZERO_LSN
 
 
@@ -35,3 +37,16 @@ class PruneReport:
     files: dict[str, PrunedSet] = field(default_factory=dict)  # by the name of the set
     full: list[str] = field(default_factory=list)  # the stores that are full after the run
     notes: list[str] = field(default_factory=list)
+
+    def explain_what_stays(self, seen: SurveyResult) -> None:
+        """Add notes that say why objects are kept, and on which stores nothing is deleted."""
+        if seen.verdict.blocked:
+            self.notes.append(f"packs and segments are kept: {seen.verdict.blocked}")
+        if seen.verdict.held_by_epoch:
+            self.notes.append(
+                f"{words.size(seen.verdict.held_by_epoch)} of log are kept because the DRaaS server's epoch began "
+                "before them: a prune can delete them after the next epoch has begun"
+            )
+        self.notes += [
+            f"{name} does not list all objects ({why}): nothing is deleted there" for name, why in seen.away.items()
+        ]

@@ -113,43 +113,64 @@ def decide_prune(
     usable = [survey.summaries[name] for name in heads]
     if not usable:
         return PruneDecision(blocked="there is no usable snapshot")
-    # An endangered snapshot is kept like any other, but makes no other snapshot redundant.
+    # An endangered snapshot is kept like any other, but makes no other snapshot redundant. So each rule applies twice:
+    # to all usable snapshots, and to the sure ones alone.
     sure = [each for each in usable if each.id not in survey.endangered]
-    found = PruneDecision(kept(sure, policy, now) | kept(usable, policy, now))
     held = _parts_for_losses(survey.with_loss, sure)
-    for each in usable:
-        if each.part in held:
-            found.kept[each.id] = _FOR_LOSS
+    by_policy = kept(sure, policy, now) | kept(usable, policy, now)
+    for_loss = {each.id: _FOR_LOSS for each in usable if each.part in held}
     for_fork = _kept_for_fork(survey.open_fork, sure) | _kept_for_fork(survey.open_fork, usable)
-    found.kept = for_fork | found.kept | _pinned(survey, heads)
-    begin = window_begin(sure or usable, policy, now)
+    found = PruneDecision(for_fork | by_policy | for_loss | _pinned(survey, heads))
     found.heads = sorted(found.kept)
-    staying = {original(name) for name in found.kept}
-    for name in survey.summaries.keys() - replaced - survey.unusable.keys():
-        if original(name) in staying:
-            found.kept.setdefault(name, "until a later revision is complete on every store")
-    for name, why in survey.unusable.items():
-        if survey.summaries[name].stopped > begin and name not in replaced:
-            found.kept[name] = f"within the retention window, but not usable: {why}"
-        elif survey.summaries[name].part in survey.with_loss and name not in replaced:
-            found.kept[name] = _FOR_LOSS
+    _keep_other_revisions(found, survey, replaced)
+    _keep_unusable(found, survey, replaced, window_begin(sure or usable, policy, now))
+
+    # These snapshots need all the log after them. Any other one needs only the log up to its own stop.
     replayed = {*for_fork, *kept(sure, with_log(policy), now), *kept(usable, with_log(policy), now)}
     replayed |= {name for name in found.kept if name in survey.unusable or survey.summaries[name].part in held}
     found.kept |= _pinned(survey, survey.summaries.keys() - replaced - found.kept.keys())  # also if it is unusable
+
     found.keys = {snapshot_key(name) for name in survey.summaries if name not in found.kept}
     if survey.unreadable:
         names = ", ".join(sorted(survey.unreadable))
         found.blocked = f"no store returns an undamaged manifest of {names}, so the packs it references are unknown"
         return found
-    needed = {key for name in found.kept for key in survey.packs_of[name]}
-    named = {key for packs in survey.packs_of.values() for key in packs}
-    young = pack_key(max(survey.summaries).partition("-")[0])
-    found.keys |= {key for key in survey.listed["packs"] if key not in needed and (key in named or key < young)}
+    found.keys |= _unneeded_packs(survey, found.kept)
     _add_segments(found, survey, _wanted_log(survey, found.kept, replayed), fork_bytes)
     documents = survey.listed.get(object_keys.DOCUMENTS, {})
     found.keys |= unneeded_settings(documents, survey.summaries.values(), survey.part)
     found.keys |= survey.records.outdated
     return found
+
+
+def _keep_other_revisions(found: PruneDecision, survey: Survey, replaced: set[str]) -> None:
+    """Keep the usable revisions of each kept snapshot that no later revision has ``replaced`` yet."""
+    staying = {original(name) for name in found.kept}
+    for name in survey.summaries.keys() - replaced - survey.unusable.keys():
+        if original(name) in staying:
+            found.kept.setdefault(name, "until a later revision is complete on every store")
+
+
+def _keep_unusable(found: PruneDecision, survey: Survey, replaced: set[str], window_start: datetime) -> None:
+    """Keep the unusable snapshots that are within the retention window, or in a part with an undecided loss."""
+    for name, why in survey.unusable.items():
+        summary = survey.summaries[name]
+        if name in replaced:
+            continue
+        if summary.stopped > window_start:
+            found.kept[name] = f"within the retention window, but not usable: {why}"
+        elif summary.part in survey.with_loss:
+            found.kept[name] = _FOR_LOSS
+
+
+def _unneeded_packs(survey: Survey, staying: Collection[str]) -> set[str]:
+    """Return the keys of the packs that none of the ``staying`` snapshots references."""
+    needed = {key for name in staying for key in survey.packs_of[name]}
+    named = {key for packs in survey.packs_of.values() for key in packs}
+    # A pack that no manifest names stays if it is as recent as the newest snapshot: the next attempt reuses it.
+    newest_time, _, _ = max(survey.summaries).partition("-")
+    young = pack_key(newest_time)
+    return {key for key in survey.listed["packs"] if key not in needed and (key in named or key < young)}
 
 
 def _pinned(survey: Survey, snapshots: Collection[str]) -> dict[str, str]:
@@ -172,7 +193,10 @@ def _kept_for_fork(fork: tuple[int, int] | None, snapshots: Collection[Summary])
         return {}
     part, lsn = fork
     earlier = [each for each in snapshots if each.part == part and each.stop <= lsn]
-    return {max(earlier, key=lambda each: each.stop).id: _FOR_FORK} if earlier else {}
+    if not earlier:
+        return {}
+    newest = max(earlier, key=lambda each: each.stop)
+    return {newest.id: _FOR_FORK}
 
 
 def _wanted_log(survey: Survey, staying: Collection[str], replayed: Collection[str]) -> WalNeeds:
@@ -188,7 +212,8 @@ def _wanted_log(survey: Survey, staying: Collection[str], replayed: Collection[s
 
 def _add_segments(found: PruneDecision, survey: Survey, wanted: WalNeeds, fork_bytes: int) -> None:
     """Add the unneeded segments to ``found``. Each part of the log is decided separately."""
-    floor = _floor(survey, found.heads if wanted.singles else (), fork_bytes)
+    usable = found.heads if wanted.singles else ()
+    floor = _floor(survey, usable, fork_bytes)
     found.wal_from = min(wanted.begins.get(survey.part, ZERO_LSN), floor)
     staying = replace(wanted, begins={**wanted.begins, survey.part: found.wal_from})
     for key, sizes in survey.listed[object_keys.WAL].items():
@@ -230,7 +255,8 @@ def _revisions(survey: Survey) -> tuple[list[str], set[str]]:
 
     Returns the chosen revisions, and all revisions that they make redundant.
     """
-    heads, replaced = [], set()
+    heads = []
+    replaced = set()
     for revisions in by_original(survey.summaries).values():
         usable = [name for name in revisions if name not in survey.unusable]
         whole = [name for name in usable if name not in survey.behind and name not in survey.endangered]
@@ -254,6 +280,8 @@ def deletable_now(survey: Survey, due: Collection[str], locked: Collection[str])
 
     def is_needed(key: str) -> bool:
         """Decide whether a snapshot with a locked manifest needs this pack or segment."""
-        return log.needs(key, survey.segment_bytes) if key.startswith(f"{object_keys.WAL}/") else key in needed
+        if key.startswith(f"{object_keys.WAL}/"):
+            return log.needs(key, survey.segment_bytes)
+        return key in needed
 
     return {key for key in due if key not in locked and not is_needed(key)}

@@ -118,7 +118,8 @@ class Repairer:
         copies, decision = await self._plan(seen, log, first)
         if decision.fine or await self._has_third_copy_in_bundle(seen.key, copies, decision):
             return []
-        key, findings = seen.key, []
+        key = seen.key
+        findings = []
         good = [name for name, copy in copies.items() if copy.state is CopyState.WHOLE]
         if prefix_of(key) == object_keys.LOG and log is not None and log.counts(*_position(key)):
             good = [name for name in good if copies[name].entry]
@@ -157,14 +158,17 @@ class Repairer:
 
     async def _has_third_copy_in_bundle(self, key: str, copies: Mapping[str, ObjectCopy], decision: RepairPlan) -> bool:
         """Decide whether two stores have an entry in its slot, and the third one has it in a short bundle."""
-        if prefix_of(key) != object_keys.LOG or len(decision.copy_to) != 1 or decision.damaged or decision.unknown:
+        lacks_only_one_copy = len(decision.copy_to) == 1 and not decision.damaged and not decision.unknown
+        if prefix_of(key) != object_keys.LOG or not lacks_only_one_copy:
             return False
         is_on_two = sum(copy.entry for copy in copies.values()) >= QUORUM
         return is_on_two and await self._bundled.body_of(decision.copy_to[0], _position(key)) is not None
 
     async def _unbundle(self, key: str, stores: Iterable[str]) -> bool:
         """Put an entry that no slot has intact from a short bundle into its slot. Returns whether that was possible."""
-        for name in stores if prefix_of(key) == object_keys.LOG else ():
+        if prefix_of(key) != object_keys.LOG:
+            return False
+        for name in stores:
             if (body := await self._bundled.body_of(name, _position(key))) is not None:
                 return isinstance(await create_confirmed(self._stores[name], key, body), Stored)
         return False
@@ -176,13 +180,16 @@ class Repairer:
 
         The result is empty if ``only`` names another store.
         """
-        if name in decision.replace and _may_change(only, name):
-            why = await self._replace(key, name, [each for each in good if each != name])
-            return [Defect(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why, mended=not why)]
         if not _may_change(only, name):
             return []
-        why = decision.why.get(name, "")
-        return [Defect(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why)]
+        if name in decision.replace:
+            obstacle = await self._replace(key, name, [each for each in good if each != name])
+            is_repaired = not obstacle
+        else:
+            obstacle = decision.why.get(name, "")
+            is_repaired = False
+        detail = f"{copy.why}; {obstacle}" if obstacle else copy.why
+        return [Defect(name, key, "damaged", detail, mended=is_repaired)]
 
     async def _copy(self, name: str, seen: ListedCopies, known: dict[bytes, bool]) -> ObjectCopy:
         """Read the copy on the store ``name``, and classify it as intact, damaged, absent or unknown.
@@ -193,7 +200,10 @@ class Repairer:
             return ObjectCopy(CopyState.UNKNOWN, why=self.away[name])
         body = await self._read(name, seen)
         silent = isinstance(body, Unknown) and not isinstance(body, Unreadable)
-        self._consecutive_failures[name] = self._consecutive_failures[name] + 1 if silent else 0
+        if silent:
+            self._consecutive_failures[name] += 1
+        else:
+            self._consecutive_failures[name] = 0
         if isinstance(body, Unknown) and self._consecutive_failures[name] >= _MAX_CONSECUTIVE_FAILURES:
             self.away[name] = body.reason
         if body is ABSENT:
@@ -226,7 +236,8 @@ class Repairer:
         A document is decrypted first, because two writers may have encrypted it with two nonces.
         """
         is_document = prefix_of(key) == object_keys.DOCUMENTS
-        return sha256(open_document(key, self._keyring, body) if is_document else body).digest()
+        content = open_document(key, self._keyring, body) if is_document else body
+        return sha256(content).digest()
 
     def _check(self, key: str, body: bytes) -> bool:
         """Verify the object. Returns whether it is an entry of the log or of the files' journal. Raises Damaged."""

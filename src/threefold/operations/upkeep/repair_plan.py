@@ -190,7 +190,8 @@ def document_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
 
 def _document(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
     """Plan the repair of a document. A body that only one store holds is copied only if all stores answer."""
-    sources, found = document_sources(copies), _new_decision(copies)
+    sources = document_sources(copies)
+    found = _new_decision(copies)
     if not sources and not found.damaged:
         return found  # it was removed after the listing
     if len(sources) == 1 and len(copies) - len(found.unknown) < STORES:
@@ -213,7 +214,10 @@ def slot_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
     """
     whole = _stores_in_state(copies, CopyState.WHOLE)
     seals = [name for name in whole if not copies[name].entry]
-    return seals if len(seals) >= QUORUM else [name for name in whole if copies[name].entry] or seals
+    if len(seals) >= QUORUM:
+        return seals
+    entries = [name for name in whole if copies[name].entry]
+    return entries or seals
 
 
 def _in_files(key: str, copies: Mapping[str, ObjectCopy]) -> RepairPlan:
@@ -225,7 +229,8 @@ def _in_files(key: str, copies: Mapping[str, ObjectCopy]) -> RepairPlan:
         return _file_slot(copies)
     found = _content(copies)
     if parsed.kind in {file_keys.RUNS, file_keys.CLAIMS}:
-        found.replace, found.lost = (), False
+        found.replace = ()
+        found.lost = False
         found.why |= dict.fromkeys(found.damaged, _NEVER_DELETED[object_keys.EPOCHS])
     return found
 
@@ -241,8 +246,10 @@ def _file_slot(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
     found.why = {name: _MAY_BE_A_SEAL for name in found.damaged if name not in found.replace} | found.why
     unknown = len(copies) - len(found.unknown) < STORES
     damaged_entry = any(copies[name].size != copies[sources[0]].size for name in found.damaged)
-    if not is_entry and len(sources) < QUORUM and (unknown or damaged_entry):
-        found.copy_to, found.lost = (), not unknown
+    is_single_seal = not is_entry and len(sources) < QUORUM
+    if is_single_seal and (unknown or damaged_entry):  # a second seal would overrule an entry that may be confirmed
+        found.copy_to = ()
+        found.lost = not unknown
         found.why |= dict.fromkeys(found.missing, "one store has a seal, and another may have an entry")
     return found
 
@@ -273,16 +280,17 @@ def _in_log(key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None) ->
     An entry that counts and is in no segment yet is restored. A seal of an earlier epoch is copied to stores that lack
     it. A damaged copy that may be a seal is only reported.
     """
-    found, at = _new_decision(copies), position_of(key)
+    found = _new_decision(copies)
+    at = position_of(key)
     if log is None or at is None:
         why = "the log is unreadable, so the correct content of this slot is unknown" if at else "unknown key format"
         found.why = dict.fromkeys(found.damaged, why)
         return found
     if not log.counts(*at):
         found.why = dict.fromkeys(found.damaged, _MAY_BE_A_SEAL)
-        if at[0] < log.newest_epoch and any(
-            copy.state is CopyState.WHOLE and not copy.entry for copy in copies.values()
-        ):
+        epoch, _ = at
+        has_seal = any(copy.state is CopyState.WHOLE and not copy.entry for copy in copies.values())
+        if epoch < log.newest_epoch and has_seal:
             found.missing = found.copy_to = _stores_in_state(copies, CopyState.ABSENT)
         return found
     if log.is_covered(at):
@@ -319,14 +327,15 @@ def _copy_if_two_agree(copies: Mapping[str, ObjectCopy], why: str) -> RepairPlan
 def _mark_minority_damaged(copies: Mapping[str, ObjectCopy]) -> dict[str, ObjectCopy]:
     """Treat a wrapped key that differs from two identical copies as damaged: it cannot be opened without its secret."""
     agreed = _majority_digest(copies)
+    marked = dict(copies)
     if not agreed:
-        return dict(copies)
-    return {
-        name: ObjectCopy(CopyState.DAMAGED, copy.size, why="it differs from the copies on two other stores")
-        if copy.state is CopyState.WHOLE and copy.digest != agreed
-        else copy
-        for name, copy in copies.items()
-    }
+        return marked
+    for name, copy in copies.items():
+        if copy.state is CopyState.WHOLE and copy.digest != agreed:
+            marked[name] = ObjectCopy(
+                CopyState.DAMAGED, copy.size, why="it differs from the copies on two other stores"
+            )
+    return marked
 
 
 def _replace(found: RepairPlan, whole: int, stores: tuple[str, ...] | list[str]) -> None:

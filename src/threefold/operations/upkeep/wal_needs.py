@@ -39,7 +39,8 @@ class WalNeeds:
         at = object_keys.segment_of(key)
         if at is None:
             return True
-        part, end = part_of(at[0]), (at[1] + 1) * segment_bytes
+        part = part_of(at[0])
+        end = (at[1] + 1) * segment_bytes
         start = end - segment_bytes
         if any(each.part == part and each.wal_begin < end and start < each.stop for each in self.singles):
             return True
