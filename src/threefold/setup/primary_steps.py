@@ -97,9 +97,8 @@ def _cluster_settings(commits: Commits, agents: Sequence[str], manager: Manager,
     if set(commits.awaited) != {APPLICATION_NAME, *agents} or NAMES in manager.altered:
         changes[NAMES] = wanted
     relying = commits.names if canonical(commits.level or "") == "remote_apply" else wanted
-    return changes | _level_setting(
-        commits, [name for name in listed_standbys(relying) if not is_ours(name)], sync=sync
-    )
+    others = [name for name in listed_standbys(relying) if not is_ours(name)]
+    return changes | _level_setting(commits, others, sync=sync)
 
 
 def _level_setting(commits: Commits, others: Sequence[str], *, sync: bool) -> dict[str, str]:
@@ -124,7 +123,9 @@ def released_names(current: str) -> str | None:
     """The value without Threefold's standbys; None if commits can return without them already."""
     count, listed = parse_standby_names(current) or (0, ())
     others = [name for name in dict.fromkeys(listed) if not is_ours(name)]
-    if len(others) == len(set(listed)) or len(others) >= count or "*" in others:
+    lists_none_of_ours = len(others) == len(set(listed))
+    others_suffice = len(others) >= count or "*" in others
+    if lists_none_of_ours or others_suffice:
         return None
     return f"FIRST {len(others)} ({', '.join(map(identifier, others))})" if others else ""
 

@@ -53,9 +53,11 @@ class Place:
 def places_of(home: Home) -> list[Place]:
     """The first site, and the recovery site if it has a data folder."""
     first, second = home.settings.sites()
-    host, _, port = second.listen.rpartition(":")
-    others = [Place(second.name, second.data_dir.resolve(), host, int(port))] if second.data_dir else []
-    return [Place(first.name, home.primary, "127.0.0.1", home.primary_port), *others]
+    places = [Place(first.name, home.primary, "127.0.0.1", home.primary_port)]
+    if second.data_dir:
+        host, _, port = second.listen.rpartition(":")
+        places.append(Place(second.name, second.data_dir.resolve(), host, int(port)))
+    return places
 
 
 class LocalPrimary:
@@ -104,8 +106,10 @@ class LocalPrimary:
 
     def adopt(self, place: Place) -> None:
         """Take charge of a server that a recovery or a switch has started."""
-        if place != self.place and (pid := self.pid) is not None:
-            self._replaced = self.server, pid
+        if place != self.place:
+            pid = self.pid
+            if pid is not None:
+                self._replaced = self.server, pid
         self.place = place
         self._server = self._server_on(place.folder)
 
@@ -132,8 +136,9 @@ class LocalPrimary:
 
     def _server_on(self, folder: Path) -> Server:
         configured = self._home.settings.recovery.binaries
+        binaries = self._home.settings.path(configured) if configured else None
         return Server(
-            find_binaries(major_of(folder), self._home.settings.path(configured) if configured else None),
+            find_binaries(major_of(folder), binaries),
             folder,
             self.place.port,
             self.place.host,

@@ -101,7 +101,8 @@ class KeyringSealer:
 
         Raises UnknownMasterKey if that key is not in the keyring, and Damaged if any bit was changed.
         """
-        frame, rest = bytes(sealed[:_FRAME_BYTES]), sealed[_FRAME_BYTES:]
+        frame = bytes(sealed[:_FRAME_BYTES])
+        rest = sealed[_FRAME_BYTES:]
         if not frame.startswith(_MAGIC) or len(frame) < _FRAME_BYTES:
             return self._sealer(self._keyring.founding).open(sealed, nonce=nonce, header=header)
         key_id = frame[len(_MAGIC) :].hex()
@@ -143,10 +144,12 @@ class Keyring:
         self._masters = {key_id_of(master): master for master in masters}
         self.ids = tuple(self._masters)
         self.prepared = prepared
-        if len({each[:TAG_DIGITS] for each in self.ids}) < len(masters) or len(masters) < 1 + prepared:
+        tags = {each[:TAG_DIGITS] for each in self.ids}
+        min_keys = 2 if prepared else 1  # a prepared key is not in use yet, so another one must be
+        if len(tags) < len(masters) or len(masters) < min_keys:
             raise BadInput("the key file must contain one line for each key", hint=REPLACE_HINT)
         self.founding = self.ids[0]
-        self.key_id = self.ids[-2 if prepared else -1]
+        self.key_id = self.ids[-2] if prepared else self.ids[-1]
 
     def __repr__(self) -> str:
         return f"Keyring({', '.join(self.ids)})"

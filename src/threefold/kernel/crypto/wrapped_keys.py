@@ -154,7 +154,8 @@ def unwrap_exactly(wrapped: bytes, opener: Opener) -> tuple[Keyring, Opener]:
 
     That spelling can be used for other wrapped keys. Raises what `unwrap` raises.
     """
-    record, description = _record(wrapped), describe(wrapped)
+    record = _record(wrapped)
+    description = describe(wrapped)
     if not accepts_opener(description, opener):
         raise UnsuitedOpener(
             f"this copy of the master key requires {description.words}", hint=f"use {description.words} instead"
@@ -164,7 +165,8 @@ def unwrap_exactly(wrapped: bytes, opener: Opener) -> tuple[Keyring, Opener]:
             f"the shares are of splitting {opener.split}, but this copy of the master key requires {description.words}",
             hint="new shares invalidate older ones: ask the holders for the newest",
         )
-    salt, sealed = b64decode(record["salt"]), b64decode(record["sealed"])
+    salt = b64decode(record["salt"])
+    sealed = b64decode(record["sealed"])
     first = record["version"] == 1
     header = description.key_id.encode() if first else _authenticated(record, without=("digest", "sealed", "vouched"))
     for each in _spelling_variants(opener):
@@ -183,11 +185,9 @@ def unwrap_exactly(wrapped: bytes, opener: Opener) -> tuple[Keyring, Opener]:
 
 def _spelling_variants(opener: Opener) -> Sequence[Opener]:
     """Return the openers to try: each plausible spelling of a passphrase, or the shares as they are."""
-    return (
-        [Passphrase(text) for text in passphrases.spellings(opener.text, opener.page)]
-        if isinstance(opener, Passphrase)
-        else [opener]
-    )
+    if not isinstance(opener, Passphrase):
+        return [opener]
+    return [Passphrase(text) for text in passphrases.spellings(opener.text, opener.page)]
 
 
 def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
@@ -195,8 +195,12 @@ def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
 
     ``first`` means format version 1, in which damage looks like a wrong passphrase.
     """
-    what = "the passphrase does not open" if isinstance(opener, Passphrase) else "the shares do not open"
-    typed = passphrases.likely_typing_error(opener.page or opener.text) if isinstance(opener, Passphrase) else ""
+    if isinstance(opener, Passphrase):
+        what = "the passphrase does not open"
+        typed = passphrases.likely_typing_error(opener.page or opener.text)
+    else:
+        what = "the shares do not open"
+        typed = ""
     advice = typed or "it may be mistyped, belong to another system, or have been replaced"
     damaged = "; if it is correct, this copy of the key is damaged: use the copy in another store" if first else ""
     return WrongOpener(f"{what} the master key", hint=f"check it: {advice}{damaged}")
@@ -237,18 +241,21 @@ def _record(wrapped: bytes) -> dict[str, Any]:
     try:
         record = json.loads(wrapped)
         version = record["version"]
-        salt, sealed = b64decode(record["salt"], validate=True), b64decode(record["sealed"], validate=True)
+        salt = b64decode(record["salt"], validate=True)
+        sealed = b64decode(record["sealed"], validate=True)
         whole = len(salt) == SALT_BYTES and bool(sealed) and _is_key_id(record["key_id"])
         if version != 1:
             whole = whole and record["digest"] == digest(_authenticated(record)).hex()
     except (ValueError, KeyError, TypeError, RecursionError):
         raise damaged from None
-    if whole and type(version) is int and version not in {1, 2}:
+    if not whole or type(version) is not int:  # not isinstance: JSON's true would pass for 1
+        raise damaged
+    if version not in {1, 2}:
         raise Damaged(
             f"the wrapped master key has the unsupported format version {version}",
             hint="use a newer version of threefold",
         )
-    if not (whole and type(version) is int and (version == 1 or _has_valid_fields(record))):
+    if version != 1 and not _has_valid_fields(record):
         raise damaged
     found: dict[str, Any] = record
     return found
@@ -259,7 +266,8 @@ def _has_valid_fields(record: Mapping[str, Any]) -> bool:
 
     Other parameters could use up all memory.
     """
-    keys, replaces = record.get("keys"), record.get("replaces")
+    keys = record.get("keys")
+    replaces = record.get("replaces")
     if not (isinstance(keys, list) and keys and all(map(_is_key_id, keys)) and keys[-1] == record["key_id"]):
         return False
     if not (isinstance(replaces, list) and all(isinstance(each, str) for each in replaces)):

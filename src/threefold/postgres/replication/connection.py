@@ -315,7 +315,9 @@ class ReplicationLink:
 
         Raises Unavailable if the connection is lost.
         """
-        pg, size, checked = self._pg, 0, 0
+        pg = self._pg
+        size = 0
+        checked = 0
         got: list[WalData | Keepalive] = []
         try:
             pg.consume_input()
