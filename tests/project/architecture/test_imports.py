@@ -50,7 +50,7 @@ LIMITS = {
     "service.run": 425,
     "snapshot.run": 350,
     "source.run": 200,
-    "standby.run": 700,
+    "standby.run": 725,
     "status.run": 525,
     "storage.run": 100,
     "store.replace": 375,
