@@ -28,10 +28,10 @@ from threefold.engine.files.restoring.disk import Folders
 from threefold.engine.files.restoring.owners import Attributes, Owners
 from threefold.engine.files.restoring.result import Restored
 from threefold.engine.files.restoring.room import Room
-from threefold.engine.files.restoring.verifying import verified_pieces
 from threefold.engine.files.restoring.work_list import Piece, Placing, Read, WorkList
 from threefold.engine.files.sources import holes, xattrs
 from threefold.engine.files.sources.mounts import mounts_of
+from threefold.kernel.errors import Damaged
 from threefold.storage.files.attributes import DEFAULT_ACL
 from threefold.storage.files.chunk_opener import Content
 from threefold.storage.files.version import Flag, Kind, Version
@@ -371,14 +371,15 @@ class ContentWriter:
         Returns the pieces for which ``content`` raises Damaged, and those that could not be written, each with the
         reason.
         """
-        damaged, failed = [], []
+        damaged, failed, last, data = [], [], None, b""
         with Folders(self._top, self._followed) as folders:
-            for place, piece, data in verified_pieces(read, content):
-                if data is None:
-                    damaged.append((place, piece))
-                    continue
+            for place, piece in read:
                 try:
+                    if piece.name != last:
+                        data, last = content(place, piece.name), piece.name
                     self._write_if_room(folders, piece, data)
+                except Damaged:
+                    damaged.append((place, piece))
                 except OSError as error:
                     failed.append((piece, _reason(error)))
         return damaged, failed
