@@ -28,11 +28,11 @@ cd /; runuser -u postgres -- psql -v ON_ERROR_STOP=1 -c "ALTER ROLE postgres PAS
 class BareMachine(Debian):
     """``answers``: what the administrator types for each question. /packages is the folder of `packages`."""
 
-    def __init__(self, net: Network, role: str = "machine") -> None:
+    def __init__(self, net: Network, role: str = "machine", image: str = "", *options: str) -> None:
         self.files = net.volume(f"{role}_uploads")
         mounts = [f"--volume={packages()}:/packages:ro", f"--volume={self.files}:/srv/uploads"]
         # With SYS_PTRACE, root sees the programs of other users' processes, as on a real machine.
-        super().__init__(net, "", role, bare_machine_image(), "--cap-add=SYS_PTRACE", *mounts)
+        super().__init__(net, "", role, image or bare_machine_image(), "--cap-add=SYS_PTRACE", *mounts, *options)
         assert self.root("find /usr/bin -name 'python*'") == ""
         self.user("ln -s /packages/dist /packages/dist/threefold* .")
         self.answers = {**key_answers(), "[Pp]assword": "of-the-application", r"database's site\?": "n"}

@@ -104,6 +104,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends bash-completion
 STOPSIGNAL SIGRTMIN+3
 CMD ["/lib/systemd/systemd"]
 """
+_WITH_SSH = _BARE.replace(" procps ", " openssh-server procps ")
 
 
 @cache
@@ -169,6 +170,12 @@ def new_machine_image() -> str:
 def bare_machine_image() -> str:
     """Like `new_machine_image`, but also without Python and certificate authorities."""
     return _build_layer("bare", _BARE)
+
+
+@cache
+def ssh_machine_image() -> str:
+    """Like `bare_machine_image`, but with OpenSSH, as a provider rents it out."""
+    return _build_layer("ssh", _WITH_SSH)
 
 
 @cache
@@ -254,6 +261,7 @@ if __name__ == "__main__":  # builds them before the tests, so that no test's du
             image_without_crm,
             alpine_image,
             bare_machine_image,
+            ssh_machine_image,
             old_machine_image,
             redmine_machine_image,
         ):

@@ -62,7 +62,7 @@ class Guide:
         command, text = self._next()
         typed = await self._shell.run(text, within)
         assert typed.code == code, f"{command}\n`{text}` ended with {typed.code}, not {code}:\n{typed.output[-3000:]}"
-        _check_output(command, typed.output)
+        check_output(command, typed.output)
         return typed.output
 
     async def repeat(self) -> None:
@@ -81,7 +81,7 @@ class Guide:
             typed = await self._shell.start(text, says, within)
         except AssertionError as error:
             raise AssertionError(f"{command}\n{error}") from None
-        _check_output(command, typed.output)
+        check_output(command, typed.output)
         return typed
 
     async def rest(self) -> None:
@@ -100,8 +100,13 @@ class Guide:
 
     def _next(self) -> tuple[Command, str]:
         command = self._left.pop(0)
-        written = "|".join(re.escape(each) for each in sorted(self.words, key=len, reverse=True))
-        return command, re.sub(written, lambda found: self.words[found[0]], command.text)
+        return command, with_words(command.text, self.words)
+
+
+def with_words(text: str, words: Mapping[str, str]) -> str:
+    """Replace each key of ``words`` in ``text``. Where keys overlap, the longest counts."""
+    written = "|".join(re.escape(each) for each in sorted(words, key=len, reverse=True))
+    return re.sub(written, lambda found: words[found[0]], text)
 
 
 def _without_sudo(command: Command) -> Command:
@@ -117,7 +122,7 @@ def _this_machine(shell: Terminal) -> dict[str, str]:
     return folders | ports | default_port | ({} if shutil.which("jq") else {"| jq": "| true"})
 
 
-def _check_output(command: Command, output: str) -> None:
+def check_output(command: Command, output: str) -> None:
     line = missing(command.output, output)
     assert not line, f"{command}\nshows {line}\nbut it says:\n{output[-3000:]}"
 

@@ -10,6 +10,8 @@
   The base images come from `debootstrap`, with PostgreSQL from Debian and conda-forge.
 - Another machine, which shares only the stores with a destroyed one, and has other user numbers and another sort order:
   the recovery sheet as it is printed, a reboot, every confirmed file and row, `pg_amcheck`, and the protection.
+- The tutorial's five pages, typed on a terminal, with the Debian package and two OpenSSH servers: each command and its
+  output, the alerts on the phone, and the recovery after the loss of the server and a store.
 - docs/howto/docker-compose.md, with stand-ins for the official images: an Alpine database and its volume of files are
   protected, drilled, lost with a store, and recovered. Then the database changes to Debian's image.
 - The chart: the control plane separates the DRaaS servers, and refuses to evict both. The pods protect a PostgreSQL

@@ -1,0 +1,137 @@
+"""The small company of the tutorial, in containers: its server, two rented servers, a bucket, a phone and a monitor."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+
+from tests.support.containers.bare_machine import BareMachine
+from tests.support.containers.images import ssh_machine_image
+from tests.support.containers.network import Network, address_of, log, wait_for_log
+from tests.support.containers.podman import podman
+from tests.support.containers.stores import KEYS, Stores
+from tests.support.docs.guide import check_output, missing, with_words
+from tests.support.docs.pages import Block, Command, blocks, commands
+from tests.support.package import packages
+from tests.support.waiting import Polls
+
+_MAX_ALERT_S = 600
+_PYTHON = "/unpacked/bin/python"
+# Prints what ntfy would show, and each call of the heartbeat.
+_RECEIVER = """
+import http.server, json
+class Receiver(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.answer("heartbeat")
+    def do_POST(self):
+        message = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        self.answer(message.get("title", "") + "\\n" + message["message"])
+    def answer(self, text):
+        print(text, flush=True)
+        self.send_response_only(200)
+        self.end_headers()
+server = http.server.HTTPServer(("", 8000), Receiver)
+print("listening", flush=True)
+server.serve_forever()
+"""
+
+
+class Page:
+    """Follows a page on machines with a terminal. ``words``: what stands on the page, and what is typed instead.
+
+    The page's ``text`` blocks show output that belongs to no single command, such as a message on the phone.
+    """
+
+    def __init__(self, page: str, words: Mapping[str, str]) -> None:
+        self._words = words
+        self._commands = commands(page)
+        self._texts = [block for block in blocks(page) if block.language == "text"]
+
+    def type(self, machine: BareMachine) -> str:
+        """Type the next command, which has to succeed and say what the page shows. Returns its output."""
+        command = self._commands.pop(0)
+        output = machine.enter(with_words(command.text, self._words))
+        check_output(command, output)
+        return output
+
+    def type_until(self, beginning: str, machine: BareMachine) -> None:
+        """Type all commands before the next one that begins so."""
+        while not self._commands[0].text.startswith(beginning):
+            self.type(machine)
+
+    def type_rest(self, machine: BareMachine) -> str:
+        """Type the remaining commands, and return their output. Each text block must have been compared."""
+        assert not self._texts, self._texts
+        return "".join(self.type(machine) for _ in list(self._commands))
+
+    def check_text(self, output: str) -> None:
+        """Check that ``output`` has what the next text block shows."""
+        block = self._texts.pop(0)
+        check_output(Command(block.page, block.line, "the text block", _lines(block)), output)
+
+    def wait_for_text(self, read: Callable[[], str]) -> None:
+        """Wait until ``read`` returns what the next text block shows."""
+        block = self._texts.pop(0)
+        for _ in Polls(str(block), _MAX_ALERT_S, read, every=1):
+            if not missing(_lines(block), read()):
+                return
+
+
+def _lines(block: Block) -> tuple[str, ...]:
+    return tuple(line.strip() for line in block.text.splitlines())
+
+
+class Company:
+    """The machines of the tutorial.
+
+    ``words`` has what is typed in place of the providers' addresses, and ``answers`` what is typed for each question.
+    """
+
+    def __init__(self, net: Network) -> None:
+        self._net = net
+        self._receiver = f"{net.name}_receiver"
+        self.answers = {
+            "access key id": KEYS["S3_KEY"],
+            "secret access key": KEYS["S3_SECRET"],
+            "file with the private key": "store-key",
+            "Is it one of them": "y",
+            "Password of crm": "of-the-application",
+            r"database's site\?": "n",
+            r"How long may a save wait|Where do alerts go": "",
+            r"Use it\?|Do you want to continue": "y",
+        }
+        self.server = self.machine("server")
+        self.rented = {name: self._rented_server(name) for name in ("one", "two")}
+
+        unpacked = [f"--volume={packages()}/unpacked:/unpacked:ro", "--env=PATH=/unpacked/bin:/usr/bin"]
+        bucket = Stores(net, "crm", ssh_machine_image(), *unpacked)
+        place = [f"--name={self._receiver}", f"--network={net.default}", f"--entrypoint={_PYTHON}"]
+        podman("run", "--detach", *place, *unpacked, ssh_machine_image(), "-c", _RECEIVER)
+        wait_for_log(self._receiver, "listening")
+        receiver = f"{address_of(self._receiver)}:8000"
+        self.words = {
+            "region=eu-central-1": f"allow_http=true&endpoint=http://{address_of(bucket.container)}:9103&provider=aws",
+            "https://ntfy.sh": f"ntfy://{receiver}",
+            "https://hc-ping.com": f"http://{receiver}",
+        }
+
+    def machine(self, name: str, *options: str) -> BareMachine:
+        """Boot a Debian whose administrator answers the questions as the tutorial does."""
+        made = BareMachine(self._net, name, ssh_machine_image(), f"--hostname={name}", *options)
+        made.answers = self.answers
+        return made
+
+    def _rented_server(self, name: str) -> BareMachine:
+        made = self.machine(name, f"--network-alias={name}.example.com")
+        made.root("rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh")  # the image's keys are not its own
+        return made
+
+    def received(self) -> str:
+        """Return the messages that the phone has shown, and a line for each call of the heartbeat."""
+        return log(self._receiver)
+
+    @contextmanager
+    def switched_off(self, machine: BareMachine) -> Iterator[None]:
+        podman("pause", machine.name)
+        yield
+        podman("unpause", machine.name)
