@@ -111,6 +111,7 @@ def _match_address(fields: list[str], source: str | None) -> tuple[bool | None, 
 
 
 def _can_succeed(users: str, method: list[str], settings: Mapping[str, str]) -> bool:
+    """Decide whether a rule's method, with its options, can authenticate one of its users on this machine."""
     if method[0] == "cert" or any(option.startswith("clientcert=verify") for option in method):
         return bool(settings.get("ssl_ca_file"))
     if method == ["peer"] and users != "all" and re.fullmatch(r"[\w-]+", users):

@@ -64,6 +64,7 @@ class Boot:
         return {**own, "same_port": others}
 
     def statements(self) -> list[str]:
+        """Return the sentence on the start at boot, unless it is a step for the user."""
         return [] if self.command else [escape(self.text)]
 
     def steps(self) -> list[str]:
@@ -95,6 +96,7 @@ def check_place(given: RecoverOptions, folder: Path) -> None:
 
 
 def _rival_step(rival: Starter) -> str:
+    """Return the step that keeps another server from taking the port at boot."""
     return f"{rival} also starts on port {rival.port} at boot. To prevent that:  {rival.retire_command}"
 
 
@@ -137,11 +139,13 @@ def present_boot(given: RecoverOptions, folder: Path) -> Boot | None:
 
 
 def _by_systemd(unit: str, folder: Path) -> Boot:
+    """Describe a server that systemd runs as this unit."""
     others = tuple(rivals(find_starters(), folder, port_of(folder)))
     return Boot("systemd", f"systemd runs it as {unit}, also after a reboot.", unit, rivals=others)
 
 
 def _by_another(given: RecoverOptions, folder: Path, manager: Tool | None) -> Boot | None:
+    """Describe a server that is not systemd's to start, as one of a cluster manager or a container; or return None."""
     if manager:
         return Boot("manager", f"Until {manager} runs the database again, nothing starts it after a reboot.")
     if command := run_by(given.settings, folder):
@@ -205,6 +209,7 @@ def start_of_copy(given: RecoverOptions, done: RecoveryResult) -> list[str]:
 
 
 def _start_command(given: RecoverOptions, folder: Path, existing: Starter | None) -> str:
+    """Spell the command that starts the folder's server: that of its Debian cluster, or else pg_ctl."""
     if existing and existing.cluster:
         return shlex.join(["pg_ctlcluster", existing.cluster.version, existing.cluster.config.name, "start"])
     program = "pg_ctl"

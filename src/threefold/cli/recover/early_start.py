@@ -76,6 +76,7 @@ class EarlyStart:
 
 
 def _why_database_is_closed(facts: Mapping[str, Any]) -> str:
+    """Say why the application cannot use the database, by the JSON fields of the result; "" if it can."""
     if facts.get("admits_no_client"):
         return "the database admits no client"
     is_stopped = facts.get("files_only") and not postmaster_of(Path(facts["into"]))

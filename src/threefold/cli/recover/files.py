@@ -65,10 +65,12 @@ class FilesOutcome:
         ]
 
     def lines(self) -> list[str]:
+        """Return the text of the result, with some lines for each set."""
         sets = _without_repeated_notes(self.sets)
         return [line for each in sets for line in (*_set_lines(each), *self._retired_lines(each))]
 
     def _retired_lines(self, found: RecoveredSet) -> list[str]:
+        """Say that a set is no longer protected, and which later sets have its path."""
         if not found.retired:
             return []
         later = (each.name for each in self.sets if each.added_later and each.original == found.original)
@@ -236,6 +238,7 @@ def _with_settings(request: FilesRequest, settings: Settings) -> FilesRequest:
 
 
 def _paths(settings: Settings) -> dict[str, str]:
+    """Return the absolute path or the URL of each set in the settings."""
     return {
         each.name: each.path if each.is_bucket else str(settings.path(Path(each.path)).absolute())
         for each in settings.files
@@ -252,6 +255,7 @@ def _without_repeated_notes(sets: Iterable[RecoveredSet]) -> Iterator[RecoveredS
 
 
 def _set_lines(found: RecoveredSet) -> list[str]:
+    """Say where a set is and what it lacks, or why it is not recovered."""
     if found.error:
         return [f"[red]The files of {found.name} are not recovered:[/] {escape(found.error.message)}."]
     if found.added_later:

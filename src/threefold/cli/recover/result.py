@@ -30,6 +30,7 @@ _PHASES = {
 
 
 def facts(done: RecoveryResult) -> dict[str, Any]:
+    """Return the JSON fields that describe the recovered database."""
     running = postmaster_of(done.into) if done.server else None
     return {
         "into": done.into,
@@ -71,6 +72,7 @@ def isolation(connections: Connections) -> dict[str, Any]:
 
 
 def _table(done: RecoveryResult) -> Table:
+    """Return the table of the phases and their durations."""
     rows = words.table("phase", "took", title="Recovery")
     rows.columns[1].justify = "right"
     for phase, seconds in done.seconds.items():

@@ -28,11 +28,10 @@ from threefold.engine.files.restoring.in_place import stored_as_folders
 from threefold.engine.files.restoring.parents import guessed_parent_notes, is_recorded
 from threefold.engine.files.restoring.restore import Existing, Restored, restore_files
 from threefold.engine.files.sources.folder import followed_folders
-from threefold.engine.files.sources.mounts import mounted_within
 from threefold.engine.files.sources.source import excluding
-from threefold.engine.files.sources.volumes import ends_with_container, is_volume
-from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse
+from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.later_sets import LaterSets, has_usable_root
+from threefold.engine.recover.files.set_paths import NOT_EMPTY, SetPaths
 from threefold.engine.recover.folder.destination import existing_parent, shown_path
 from threefold.engine.recover.folder.marker import PendingFiles, editing_marker, read_marker
 from threefold.engine.recover.folder.writing import disk_errors
@@ -44,17 +43,14 @@ from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
-from threefold.postgres.server.folders import links
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.moment_format import parse_moment
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, microseconds, time_of
+from threefold.storage.files.version import microseconds, time_of
 from threefold.storage.stores.store import ObjectStore
 
 _ASIDE_IN_SET: Final = ".threefold-replaced"
-_EXISTS: Final = "exists"
-_NOT_EMPTY: Final = "is not empty"
 
 
 async def recover_files(
@@ -132,6 +128,7 @@ class _FilesRecovery:
         self._marker = read_marker(request.data_dir)
         self._record = self._marker.required_files()
         self._moment = parse_moment(self._record.moment)
+        self._paths = SetPaths(request, self._record, self._moment, self._aside)
         self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
         self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command, self._record.recovery)
 
@@ -147,6 +144,7 @@ class _FilesRecovery:
 
         Each step is done for all sets before the next one, because one set may be inside another.
         """
+        # Find the sets that have files for this moment.
         ready: dict[str, Catalogue] = {}
         for each in sets:
             with _keeping_error(each):
@@ -156,16 +154,24 @@ class _FilesRecovery:
                 if self.has_files(each, catalogue):
                     ready[each.name] = catalogue
         sets = [each for each in sets if each.name in ready]
+
+        # Take a path for each.
         retired = retired_sets(list(ready.values()), self._request.configured)
         for each in sets:
             each.retired = retired.get(each.name, "")
             with _keeping_error(each):
-                self.take_path(each, ready[each.name])
+                self._paths.take(each, ready[each.name])
+                self._save(self._record)
         self._choose_later(sets)
+
+        # Restore those that the application waits for.
         for step in (self.set_aside, self.restore):
-            for each in (each for each in sets if each.into and not each.follows and not each.error):
-                with _keeping_error(each):
-                    await step(each, await self._catalogue(each))
+            for each in sets:
+                if each.into and not each.follows and not each.error:
+                    with _keeping_error(each):
+                        await step(each, await self._catalogue(each))
+
+        # Prepare the folders of the others.
         for each in sets:
             if each.into and each.follows:
                 with _keeping_error(each):
@@ -239,82 +245,6 @@ class _FilesRecovery:
             hint=f"`threefold files restore {found.name} --into DIR` restores its newest state",
         )
 
-    def take_path(self, found: RecoveredSet, catalogue: Catalogue) -> None:
-        """Choose the path to which a set is restored, and record in the marker that this recovery has taken it.
-
-        This is the first candidate that is free, that an earlier run has taken, or whose content may be reused or
-        merged. Raises Refused if there is none.
-        """
-        root = next(catalogue.select(self._moment))
-        kind = Kind.FOLDER if root.version.path else root.version.kind
-        taken = self._record.taken
-        obstacles: list[str] = []
-        begun = [Path(path) for path in self._record.later if taken.get(path) == found.name]
-        for path in begun or self._request.candidates(found):
-            found.resumed = taken.get(str(path)) == found.name
-            why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
-            if why in {_EXISTS, _NOT_EMPTY} and path.is_dir() == (kind is Kind.FOLDER):
-                why = self._take_with_content(found, path, kind, why)
-            if found.resumed or not why:
-                found.into = path
-                found.notes = [f"{each}, so the files are in {path}" for each in obstacles]
-                taken[str(path)] = found.name
-                self._save(self._record)
-                return
-            obstacles.append(f"{shown_path(str(path))} {why}")
-        raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
-
-    def _take_with_content(self, found: RecoveredSet, path: Path, kind: Kind, why: str) -> str:
-        """Record that a path with content is reused or merged, and return ""; or return the reason against that."""
-        if reuse := self._request.reuse:
-            why = self._why_not_reused(found, path, reuse)
-            if not why:
-                self._record.occupied.append(str(path))
-            return why
-        if not self._must_stay(path):
-            return why
-        self._record.merged.append(str(path))
-        # Otherwise the different files stay and are named: they may be newer than those of the stores.
-        if not found.incomplete and (kind is Kind.FOLDER or self._can_keep_aside()):
-            self._record.occupied.append(str(path))
-        return ""
-
-    def _must_stay(self, path: Path) -> bool:
-        """Decide whether a set is merged into its original path, whose content cannot be moved away.
-
-        That holds for a mount point or a volume, and for a folder that has nothing but the database or the settings.
-        """
-        if path.parent == self._request.folder or not os.access(path, os.W_OK):
-            return False
-        own = inside(path, self._own_folders())
-        return b"." not in own and bool(_has_only(path, own) or mounted_within(path) or is_volume(path))
-
-    def _can_keep_aside(self) -> bool:
-        """Decide whether files can be set aside next to the data folder, and would last there.
-
-        In a container, the data folder can be a volume whose parent is read-only, or is deleted at the exit.
-        """
-        parent = existing_parent(self._aside)
-        return os.access(parent, os.W_OK) and not ends_with_container(parent)
-
-    def _own_folders(self) -> list[Path]:
-        """List the folders that no set may touch: those of the database, the settings, and the files set aside."""
-        data_dir = self._request.data_dir
-        settings = self._request.settings
-        return [data_dir, data_dir / "pg_wal", *links(data_dir).values(), self._aside, *filter(None, [settings])]
-
-    def _why_not_reused(self, found: RecoveredSet, path: Path, reuse: Reuse) -> str:
-        """Return the reason why ``--reuse`` must not take this existing path for the set, or "" if it may."""
-        if found.incomplete:
-            return "may have files of this moment that the stores lack"
-        if found.name not in reuse.exclude and path.parent != self._request.folder:
-            return "has files, and the settings have no [[files]] table for it"
-        excluded = excluding(reuse.exclude.get(found.name, ()))
-        own = (*self._own_folders(), reuse.settings)
-        if any(name == b"." or not excluded(name) for name in inside(path, own)):
-            return "contains the database or the settings"
-        return ""
-
     async def set_aside(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         """Move the existing files that differ from the stored set out of its path, before the set is restored.
 
@@ -325,14 +255,14 @@ class _FilesRecovery:
         reuse = self._request.reuse
         merged = str(found.into) in self._record.merged
         if reuse is None and not merged:
-            raise Refused(f"{shown_path(str(found.into))} {_NOT_EMPTY}", hint="run the same command with --reuse")
+            raise Refused(f"{shown_path(str(found.into))} {NOT_EMPTY}", hint="run the same command with --reuse")
         root = found.into.resolve()
         aside = self._aside / found.name
-        if root.is_dir() and not self._can_keep_aside():
+        if root.is_dir() and not self._paths.can_keep_aside():
             aside = root / _ASIDE_IN_SET / self._aside.parent.name
         patterns = excluding(reuse.exclude.get(found.name, ()) if reuse else ())
         sets = map(Path, (*self._record.taken, *self._request.configured.values()))
-        untouched = inside(root, (*sets, *self._own_folders(), root / _ASIDE_IN_SET))
+        untouched = inside(root, (*sets, *self._paths.own_folders(), root / _ASIDE_IN_SET))
         with disk_errors(root):
             moved = await set_aside_differing(
                 root,
@@ -434,7 +364,8 @@ class _FilesRecovery:
         with suppress(OSError):
             owners = {each.lstat().st_uid for each in inside} - {0}
             private = folder.lstat().st_uid == 0 and folder.lstat().st_mode & 0o777 == 0o700
-            if len(owners) == 1 and private and folder != Path.home() and set(folder.iterdir()) == set(inside):
+            is_own_folder = private and folder != Path.home() and set(folder.iterdir()) == set(inside)
+            if is_own_folder and len(owners) == 1:
                 os.chown(folder, owners.pop(), -1)
         self._save(None)
 
@@ -456,29 +387,3 @@ def _remove_record(root: Path) -> None:
     """Remove the record of an unfinished ``--files-later`` restore from a set's folder."""
     with disk_errors(root):
         remove_record(root)
-
-
-def _has_only(folder: Path, own: Sequence[bytes]) -> bool:
-    """Decide whether each entry of a folder leads to one of the relative paths in ``own``.
-
-    It is not enough that the folder contains them: /etc can have the settings, among much else.
-    """
-    names = {os.fsdecode(each.partition(b"/")[0]) for each in own}
-    return bool(names) and all(each.name in names for each in folder.iterdir())
-
-
-def _obstacle(path: Path, kind: Kind) -> str:
-    """Return the reason why a set cannot be written to this path, such as "is not empty", or "" if it can.
-
-    A link at the path is followed, as the agent does.
-    """
-    try:
-        path = Path(os.path.realpath(path))
-        if path.exists() and (kind is not Kind.FOLDER or not path.is_dir()):
-            return _EXISTS
-        if path.exists() and any(each.name != "lost+found" for each in path.iterdir()):
-            return _NOT_EMPTY
-        parent = existing_parent(path)
-        return "" if parent.is_dir() and os.access(parent, os.W_OK | os.X_OK) else "cannot be written"
-    except OSError as error:
-        return f"cannot be read ({error.strerror})"

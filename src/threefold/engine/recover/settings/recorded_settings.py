@@ -72,17 +72,23 @@ async def record_at(
     # In a snapshot of a standby, the record is the primary's. The files can be older than that record, and the record
     # can be later than the target.
     of_standby = any(file.path == "standby.signal" for file in manifest.files)
-    own = replace(own, replaces_files=True) if own and of_standby else own
+    if own and of_standby:
+        own = replace(own, replaces_files=True)
+
+    # Find the document that was in force at the target. The snapshot's record applies unless that is another one.
     documents = StoredDocuments(vault.stores, vault.keyring, vault.clock, DOCUMENT_KIND)
     unknown = f"the settings and access rules are those of snapshot {summary.id}"
     try:
         async with line_timeout(_TIMEOUT_S, requests=2):
             stored = await documents.names(at_least=min(QUORUM, len(vault.stores)))
         names = _on_history(stored, summary.part, history)
-        name = in_force(names, history, target, end, at or (None if of_standby else summary.stopped))
+        if at is None and not of_standby:
+            at = summary.stopped
+        name = in_force(names, history, target, end, at)
         too_late = name is not None and any(each > name and each.loaded == _loaded(own) for each in names)
         if name is None or not (too_late or is_newer(name, summary, own)):
-            if (name is None or name.loaded != _loaded(own)) and not isinstance(target, Immediate):
+            is_recorded = name is not None and name.loaded == _loaded(own)
+            if not is_recorded and not isinstance(target, Immediate):
                 progress.note(f"{unknown}: Threefold has not recorded whether they changed later")
             if own and own.invalid and name:  # the server ran with the rules that it had loaded earlier
                 own = own.with_rules_in_force(await _read(documents, name))
@@ -94,6 +100,8 @@ async def record_at(
     except ThreefoldError as error:
         progress.note(f"{unknown}: later changes cannot be read ({error.message})")
         return own
+
+    # Combine that document with the snapshot's record.
     if own is None:
         return replace(newer, invalid=())
     if changed := sorted(_changed(own, newer)):
