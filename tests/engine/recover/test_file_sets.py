@@ -222,7 +222,7 @@ async def test_a_store_that_is_behind_only_adds_to_an_export(written: WrittenSet
 def _steps(sets: dict[str, RecoveredSet], folder: Path, master: str = "env:KEY") -> str:
     settings: Any = SimpleNamespace(
         files=(), files_standbys=["threefold_files"], folder=folder,
-        keys=SimpleNamespace(master=master), system=SimpleNamespace(data_dir=None),
+        keys=SimpleNamespace(master=master), system=SimpleNamespace(name="shop", data_dir=None),
     )  # fmt: skip
     outcome = FilesOutcome(list(sets.values()))
     outcome.raise_failure()
