@@ -145,6 +145,26 @@ async def test_the_log_is_replayed_while_it_is_fetched_and_the_server_gets_its_o
         assert done.promoted.last_commit == whole.last_commit != ""
 
 
+async def test_the_snapshot_is_synced_before_the_start_if_a_long_log_is_not_needed(monkeypatch):
+    synced, sync_paths = [], fast_replay.sync_paths
+
+    def watched_sync(files, folders):
+        assert not can_start(log.into)
+        synced.extend(files)
+        sync_paths(files, folders)
+
+    monkeypatch.setattr(fast_replay, "sync_paths", watched_sync)
+    async with site() as made:
+        await made.write(2)
+        moment = await made.value("clock_timestamp()")
+        await made.write(30)
+        log = await made.log()
+        done = await made.request(log, Time(moment), start=ServerOptions(find_binaries, free_port()))
+        assert not log.overlapped
+        assert await Cluster(done.server, made.home).sql(ROWS) == [(2,)]
+        assert done.into / await made.value("pg_relation_filepath('t')") in synced
+
+
 async def test_the_last_commit_before_a_bulk_change_is_found_from_every_position():
     async with site() as made:
         await made.write(1)

@@ -27,6 +27,7 @@ from threefold.engine.recover.replay.completion import (
     prepare_early_replay,
     prepare_replay,
 )
+from threefold.engine.recover.replay.fast_replay import sync_data_folder
 from threefold.engine.recover.replay.indexes import IndexRebuild
 from threefold.engine.recover.replay.opening import RestOfLog
 from threefold.engine.recover.replay.overlap import StartOver
@@ -83,13 +84,19 @@ class Placement:
         feed = self._feed()
         wal = BackgroundWal(planned.log, planned.plan, planned.destination.into, feed)
         await self.tasks.enter_async_context(wal)
+        # A replay that begins during the fetch ends with a sync of the whole folder, so the snapshot needs none.
+        sync_later = feed is not None and feed.is_long
         with progress.phase("restore"):
-            fetched = await planned.preparation.restore(self.vault, planned.manifest, progress, on_prepared=wal.start)
+            fetched = await planned.preparation.restore(
+                self.vault, planned.manifest, progress, on_prepared=wal.start, sync=not sync_later
+            )
 
         with progress.phase("wal"), disk_errors(self.request.into):
             if feed and await wal.waits_for_replay(progress):
                 return fetched, await self._begin_early(wal, feed)
             found = await wal.finish(progress)
+            if sync_later:  # the fetch has ended without the replay, for example at a target time
+                await asyncio.to_thread(sync_data_folder, planned.destination.into)
         return fetched, await self._prepare_whole_replay(wal.plan, found)
 
     async def _replace(self, old: OldFolder) -> tuple[int, Replay]:

@@ -58,11 +58,13 @@ class Preparation:
         *,
         on_prepared: Callable[[], None] = lambda: None,
         matches: Matches | None = None,
+        sync: bool = True,
     ) -> int:
         """Write the snapshot's files into the claimed folders, and return the number of bytes fetched, uncompressed.
 
         ``on_prepared`` is called as soon as the caller may add files. ``matches`` has the chunks that are in place, if
-        the caller has compared the existing files and deleted the unknown ones; otherwise that is done here.
+        the caller has compared the existing files and deleted the unknown ones; otherwise that is done here. Without
+        ``sync``, the caller has to write the folder to the disk before another program can start a server on it.
         """
         if self.resumed is None:
             raise ValueError("the folders have to be claimed before the snapshot is restored")
@@ -73,7 +75,7 @@ class Preparation:
             progress,
             resumed=self.resumed and matches is None,
             wal_bytes=self.wal_bytes,
-            sync=not self.temporary,
+            sync=sync and not self.temporary,
             release=self.temporary,
             on_prepared=on_prepared,
             matches=matches,

@@ -71,6 +71,11 @@ class WalFeed:
         """Return the point up to which PostgreSQL may replay while the fetch goes on."""
         return self._search.horizon
 
+    @property
+    def is_long(self) -> bool:
+        """Tell whether the planned log exceeds the window, so that the replay will probably begin during the fetch."""
+        return self._plan.end - self._plan.start > window_bytes(self._size)
+
     async def placed(self, end: Lsn, found: Sequence[WholeRecord]) -> None:
         """Release more WAL to the replay after the fetch has written up to ``end``, and wait if it is too far ahead.
 
