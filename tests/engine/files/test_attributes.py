@@ -17,7 +17,7 @@ from threefold.engine.files.restoring.restore import Existing, Restored, restore
 from threefold.engine.files.sources import folder, volumes
 from threefold.engine.files.sources.folder import Folder
 from threefold.engine.files.sources.mounts import parse_mounts
-from threefold.engine.files.storing import keeper
+from threefold.engine.files.storing import reviews
 from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files import attributes
 from threefold.storage.files.catalogue import open_catalogue
@@ -112,7 +112,7 @@ async def test_a_held_back_feature_is_named_and_the_attributes_follow(
     async def gate(_: object) -> str:
         return "".join(reasons)
 
-    monkeypatch.setattr(keeper, "_REVIEW_S", 0.01)
+    monkeypatch.setattr(reviews, "_REVIEW_S", 0.01)
     async with keeping(stores, root, gate=gate, waits=False, scan_s=3600) as running:
         done = await _restore(stores, early := root.with_name("early"))
         assert ((early / "in/shared").stat().st_mode & 0o777, done.without_attributes.count) == (0o600, 2)

@@ -12,5 +12,6 @@ Read in this order:
    On a new line it begins a branch, which inherits nothing from a clone (foreign_lines.py).
 
 Beside that, reporter.py describes the set's state, and healer.py sends lost content again. row_lookup.py regularly
-looks up the files of the database's rows in the stores.
+looks up the files of the database's rows in the stores. reviews.py requests a scan when unchanged files need new
+versions.
 """

@@ -103,7 +103,8 @@ class Agent:
         """
         beacons = asyncio.create_task(self._publish())
         lookups = [asyncio.create_task(each.run()) for each in self._lookups.values()]
-        pause, started = _RECONNECT_S[0], self._clock.monotonic()
+        pause = _RECONNECT_S[0]
+        started = self._clock.monotonic()
         try:
             while True:
                 began = self._clock.monotonic()
@@ -113,7 +114,8 @@ class Agent:
                 except (StoreReplacedError, UnknownMasterKey):
                     raise
                 except Superseded as error:
-                    self._followed, pause = (error.successor.system_id, error.successor.timeline), _RECONNECT_S[0]
+                    self._followed = error.successor.system_id, error.successor.timeline
+                    pause = _RECONNECT_S[0]
                     self._wait_for(error.message, error.hint)
                 except ThreefoldError as error:
                     self._wait_for(error.message, error.hint, serious=isinstance(error, BadInput | Refused))
@@ -139,7 +141,10 @@ class Agent:
         that.
         """
         keepers = self._keepers.values()
-        stored = self._primary and not self._link and len(keepers) == len(self._sets) and all(k.idle for k in keepers)
+        stored_to = ""
+        keeps_all_sets = len(keepers) == len(self._sets)
+        if self._primary and not self._link and keeps_all_sets and all(keeper.idle for keeper in keepers):
+            stored_to = str(Lsn(self._primary.position))
         return AgentStatus(
             standby=self._standby,
             host=socket.gethostname(),
@@ -148,7 +153,7 @@ class Agent:
             state="waiting" if self._reason else "running",
             reason=self._reason,
             sets=tuple(map(self._set_status, self._sets)),
-            stored_to=str(Lsn(self._primary.position)) if stored and self._primary else "",
+            stored_to=stored_to,
             awaited_bytes=self._line.awaited_bytes,
             line_rate=self._line.rate,
         )
@@ -160,7 +165,8 @@ class Agent:
         else:
             problems = tuple(filter(None, [self._conditions[each.name].failure]))
             status = SetStatus(each.name, each.location, each.waits, starting=True, problems=problems)
-        return self._lookups[each.name].added_to(status) if each.name in self._lookups else status
+        lookup = self._lookups.get(each.name)
+        return status if lookup is None else lookup.added_to(status)
 
     def _ready_for_lookup(self, name: str) -> Ready | None:
         """Return what the row lookup of the set ``name`` needs: the primary's address and the stored files.
@@ -168,7 +174,9 @@ class Agent:
         Returns None until the agent is connected, and has stored the set's first scan and its backlog.
         """
         keeper = self._keepers.get(name) if self._link else None
-        return Ready(self._dsn, keeper.stored, keeper.status().scan_seconds) if keeper and keeper.stored else None
+        if keeper is None or not keeper.stored:
+            return None
+        return Ready(self._dsn, keeper.stored, keeper.status().scan_seconds)
 
     def _wait_for(self, reason: str, hint: str = "", *, serious: bool = False) -> None:
         """Note why the agent is not connected, for the beacon, and log the reason if it is a new one."""
@@ -191,12 +199,14 @@ class Agent:
             return
         async with connect(dsn, self._standby, self._stores, *self._followed) as link:
             self._followed = link.system_id, link.primary.timeline
-            if await self._where() != dsn:
+            if await self._where() != dsn:  # the active site may have changed while the agent was connecting
                 return
             await self._follow(link)
             streaming = asyncio.create_task(link.stream(self._received))
             try:
-                self._link, self._dsn, self._reason = link, dsn, ""
+                self._link = link
+                self._dsn = dsn
+                self._reason = ""
                 self._connected.set()
                 self._report("connected", standby=self._standby, position=str(Lsn(link.primary.position)))
                 self._received()
@@ -217,20 +227,28 @@ class Agent:
         Resuming saves a scan of each set. It is safe if the primary continues the same history (the same part and
         timeline, and no lower position), and no other agent has begun a run of any set since.
         """
-        old, new = self._primary, link.primary
-        same = old is not None and (old.part, old.timeline) == (new.part, new.timeline) and old.position <= new.position
-        for each in self._sets if same else ():
-            keeper = self._keepers.get(each.name)
-            same = same and keeper is not None and keeper.run_number == await each.stores.newest(object_keys.RUNS)
-        if same and old is not None:
+        old = self._primary
+        new = link.primary
+        if old is not None and _continues(old, new) and await self._owns_all_runs():
             for keeper in self._keepers.values():
                 keeper.resume()
-            old.position, old.ahead_us, link.primary = new.position, new.ahead_us, old
+            # The keepers hold the old object, so the new link has to update that one.
+            old.position = new.position
+            old.ahead_us = new.ahead_us
+            link.primary = old
             return
         await self._stop_keepers()
         runs = {each.name: await each.stores.newest(object_keys.RUNS) for each in self._sets}
         self._primary = new
         self._keeping = [asyncio.create_task(self._keep(each, new, runs[each.name])) for each in self._sets]
+
+    async def _owns_all_runs(self) -> bool:
+        """Decide whether each set has a keeper, and that keeper's run is still the newest one in the stores."""
+        for each in self._sets:
+            keeper = self._keepers.get(each.name)
+            if keeper is None or keeper.run_number != await each.stores.newest(object_keys.RUNS):
+                return False
+        return True
 
     async def _check_keepers(self) -> None:
         """Raise the error with which the task of a set has ended, if one has, after stopping all keepers."""
@@ -240,7 +258,9 @@ class Agent:
 
     async def _stop_keepers(self) -> None:
         """Cancel the task of each set and wait for its end, so that the next connection starts new keepers."""
-        keeping, self._keeping, self._primary = self._keeping, [], None
+        keeping = self._keeping
+        self._keeping = []
+        self._primary = None
         await cancel_and_wait(*keeping)
         self._runs.clear()
 
@@ -251,7 +271,8 @@ class Agent:
         Raises Fenced, which needs a new connection, and StoreReplacedError or UnknownMasterKey, which need new
         settings.
         """
-        condition, pause = self._conditions[each.name], _RESTART_S[0]
+        condition = self._conditions[each.name]
+        pause = _RESTART_S[0]
         is_restart = False
         while True:
             await self._connected.wait()
@@ -276,7 +297,9 @@ class Agent:
 
         Other hosts change such files without an event in this kernel, so commits cannot wait for them.
         """
-        if each.waits and isinstance(each.source, Folder) and (kind := each.source.remote_file_system()):
+        if not each.waits or not isinstance(each.source, Folder):
+            return each
+        if kind := each.source.remote_file_system():
             self._report(f"commits cannot wait for files on {kind}: they are scanned", level="warning", set=each.name)
             each = replace(each, waits=False)
             self._sets = [each if other.name == each.name else other for other in self._sets]
@@ -299,7 +322,8 @@ class Agent:
         for each in self._sets:
             if each.waits:
                 keeper = self._keepers.get(each.name)
-                position = min(position, keeper.confirmed if keeper else 0)
+                allowed = keeper.confirmed if keeper else 0  # without a keeper nothing is stored, so commits wait
+                position = min(position, allowed)
         self._link.confirm(position)
 
     async def _publish(self) -> None:
@@ -309,11 +333,17 @@ class Agent:
         changed state cannot be written, the agent tells the primary that it is cut off from the stores.
         """
         shown = written = None
-        written_at, is_recalled = float("-inf"), False
+        written_at = float("-inf")
+        is_recalled = False
         while True:
-            is_recalled = self._primary is not None and (is_recalled or written is not None or await self._recall())
+            if self._primary is None:
+                is_recalled = False
+            elif not is_recalled:
+                # Once this agent has written a beacon, the previous one's findings are gone from the stores.
+                is_recalled = written is not None or await self._recall()
             self._measure_line(shown)
-            status, now = self.status(), self._clock.monotonic()
+            status = self.status()
+            now = self._clock.monotonic()
             if status != shown:
                 self._log_changes(shown, status)
                 shown = status
@@ -324,7 +354,8 @@ class Agent:
             if self._primary is None:
                 written = None
             elif due and await self._write(status):
-                written, written_at = status, now
+                written = status
+                written_at = now
             if self._link is not None:
                 is_unwritten = urgent and written is not status
                 self._link.report_stores(cut_off=is_unwritten and not are_arriving(self._stores.stores.values()))
@@ -389,7 +420,8 @@ class Agent:
 
     def _log_changes(self, before: AgentStatus | None, now: AgentStatus) -> None:
         """Log what is new between two statuses: a set's new kind of problem, and the start or end of its backlog."""
-        for old, new in zip(before.sets if before else now.sets, now.sets, strict=True):
+        earlier_sets = before.sets if before else now.sets
+        for old, new in zip(earlier_sets, now.sets, strict=True):
             for problem in new.problems:
                 if problem.kind not in {each.kind for each in old.problems}:
                     self._report(problem.message, level="error", set=new.name, hint=problem.hint)
@@ -397,8 +429,15 @@ class Agent:
                 self._report(
                     "storing in the background", set=new.name, files=new.pending_files, bytes=new.pending_bytes
                 )
-            if (old.starting or old.pending_files) and not (new.starting or new.pending_files):
+            was_incomplete = old.starting or old.pending_files
+            is_incomplete = new.starting or new.pending_files
+            if was_incomplete and not is_incomplete:
                 self._report("files stored", set=new.name, files=new.files, bytes=new.bytes, commits_can_wait=new.waits)
+
+
+def _continues(old: Primary, new: Primary) -> bool:
+    """Decide whether the primary of a new connection has the same part and timeline, and no lower position."""
+    return (old.part, old.timeline) == (new.part, new.timeline) and old.position <= new.position
 
 
 async def _require_no_other_run(stores: SetStores, found_run: int) -> None:

@@ -131,7 +131,8 @@ class Batch:
         If this batch has already read the file, that content stays, and the deletion is left to the next round.
         """
         self.vanished = True
-        if (first := self.reads.get(change.path)) and first.version.kind:
+        first = self.reads.get(change.path)
+        if first and first.version.kind:
             self.deleted_since.append(change)
         elif previous is not None and self.reading.may_delete(change.path):
             self.reads.setdefault(change.path, Read(change, Version(change.path), previous))
@@ -141,7 +142,8 @@ class Batch:
 
         It yields as `read` does.
         """
-        stat, reused = opened.stat, set[bytes]()
+        stat = opened.stat
+        reused = set[bytes]()
         trusted = previous if previous and self.reading.stored.is_trusted(previous) else None
         data = bytearray()
         appended = False
@@ -149,7 +151,8 @@ class Batch:
             if opened.attributes and self.reading.stored.takes_attributes is None:
                 self.has_attributes = True
                 yield True
-            own, size = set(trusted.chunks if trusted else ()), 0
+            own = set(trusted.chunks if trusted else ())
+            size = 0
             for chunk in chunks_from(opened.content):
                 if previous and size < previous.size <= size + len(chunk):
                     appended = self._is_content_of(previous, data, chunk[: previous.size - size])
@@ -166,8 +169,9 @@ class Batch:
                 self.folders.add(change.path)
         version = self._version(change.path, opened, stat, bytes(data), previous)
         first = self.reads.pop(change.path, None)
-        if trusted is None or (version[:12], version[-2:]) != (trusted[:12], trusted[-2:]):
-            change = first.change if first else change
+        if trusted is None or _without_origin(version) != _without_origin(trusted):
+            if first:  # its stamp is the earlier one, and a stamp must never be too high
+                change = first.change
             folders = self._times_above(change)
             self.reads[change.path] = Read(change, version, previous, frozenset(reused), folders, appended)
 
@@ -180,7 +184,8 @@ class Batch:
 
         The result is empty unless the change is in a folder, was not watched, and has an earliest possible time.
         """
-        source, known = self.reading.source, self._folder_times
+        source = self.reading.source
+        known = self._folder_times
         if change.stamp.watched or not change.stamp.since_us or not isinstance(source, Folder):
             return ()
         return [known.get(each) or known.setdefault(each, source.times(each)) for each in ancestors(change.path)]
@@ -191,12 +196,15 @@ class Batch:
         ``data`` has the names of a file's chunks, or the target of a link. While the stores may not get extended
         attributes, a file's are left out, and the version is flagged for that.
         """
-        flags, mode, packed = stat.mode & Flag.ALL, stat.mode & ~Flag.ALL, opened.attributes
+        flags = stat.mode & Flag.ALL
+        mode = stat.mode & ~Flag.ALL
+        packed = opened.attributes
         if previous and not flags & Flag.OWNERS_BY_NAME:  # a volume stays one while its container is stopped
             flags |= previous.flags & Flag.OWNERS_BY_NUMBER
         if packed and stat.kind is Kind.FILE and not self.reading.stored.takes_attributes:
             mode = attributes.mode_without_acl(mode, attributes.unpack(packed).get(attributes.ACCESS_ACL, b""))
-            flags, packed = flags & ~Flag.ATTRIBUTES_READ | Flag.ATTRIBUTES_OMITTED, b""
+            flags = flags & ~Flag.ATTRIBUTES_READ | Flag.ATTRIBUTES_OMITTED
+            packed = b""
         version = Version(path, opened.user, opened.group, data, *stat)
         return version._replace(mode=mode, flags=flags, attributes=packed)
 
@@ -216,6 +224,11 @@ class Batch:
         self.packer.add(names[0], len(chunk), compress(chunk))
         self._packed.add(names[0])
         return names[0]
+
+
+def _without_origin(version: Version) -> tuple[object, ...]:
+    """Return the fields of a version that describe the path, without those from ``run`` to ``watched``."""
+    return version[:12], version[-2:]
 
 
 def chunks_from(content: Iterable[bytes]) -> Iterator[bytes]:

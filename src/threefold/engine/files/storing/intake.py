@@ -61,8 +61,9 @@ class Intake:
                 self.backlog.add([change])
             elif change.path not in found:
                 found[change.path] = change
-                size += max(change.size, 0)
+                size += max(change.size, 0)  # a deletion has a negative size
                 if len(found) > WAIT_FILES or size > WAIT_BYTES:
+                    # One large upload would stop all commits. `changes` still has those that the loop has not seen.
                     self.backlog.add(chain(found.values(), changes))
                     return self.backlog.take_newest(*_NEWEST)
         return sorted(found.values(), key=lambda change: change.size < 0)
@@ -76,7 +77,8 @@ class Intake:
             self.absence.review(self._walk)
         inodes: dict[tuple[int, bool], Stamp] = {}
         for path, stamp in noticed.paths.items():
-            yield from self._checked(path, stamp, found := self._stat(path))
+            found = self._stat(path)
+            yield from self._checked(path, stamp, found)
             for each in self._inodes_at(path, found):
                 inodes[each] = min(stamp, inodes.get(each, stamp))
         for (inode, in_place), stamp in inodes.items():
@@ -90,7 +92,8 @@ class Intake:
 
     def _stat(self, path: bytes) -> Stat | OSError | None:
         """Return the status of one path in the source, the error that hides it, or None if it does not exist."""
-        return next(self.source.walk(path, deep=False), (path, None))[1]
+        _, found = next(self.source.walk(path, deep=False), (path, None))
+        return found
 
     def _inodes_at(self, path: bytes, found: Stat | OSError | None) -> list[tuple[int, bool]]:
         """Return the inodes whose other names may have changed with this path. A set without hard links has none.
@@ -110,7 +113,9 @@ class Intake:
         mtime must differ: a new or a removed name changes only the ctime.
         """
         for other in self.stored.with_inode(inode):
-            now = None if other.path in known else self._stat(other.path)
+            if other.path in known:
+                continue
+            now = self._stat(other.path)
             if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
                 yield other.path, now
 
@@ -135,7 +140,8 @@ class Intake:
         if not tree and self.absence is None:
             first = list(islice(found, 2))
             self.is_empty_bucket = not first or (len(first) == 1 and any(self.stored.files(b"")))
-            found = chain([] if self.is_empty_bucket else first, found)
+            if not self.is_empty_bucket:
+                found = chain(first, found)
         for each in found:
             if self.cancelled:
                 raise InterruptedError

@@ -33,13 +33,12 @@ from threefold.engine.files.storing.healer import Healer
 from threefold.engine.files.storing.intake import Intake
 from threefold.engine.files.storing.recorder import Lane, Progress, Recorder, begin_recording
 from threefold.engine.files.storing.reporter import Reporter
+from threefold.engine.files.storing.reviews import look_for_containers, may_store_attributes, review_regularly
 from threefold.engine.files.storing.stored import StoredFiles
 from threefold.engine.files.watching.observer import Observer, Primary, ProtectedSet
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind, SetStatus
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.features import Feature
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.kernel.report import log_event
 from threefold.storage.files.objects import NEVER_SCANNED
 from threefold.storage.files.version import microseconds
 from threefold.storage.stores.copies import quorum_rate
@@ -54,7 +53,6 @@ _REREADS: Final = 2
 _STOP_S: Final = 2.0  # for the last entry of a run
 # The pause after storing the open and busy files: this many times as long as that took, and at most these seconds.
 _DEFERRED_PAUSE: Final = (4, 60.0)
-_REVIEW_S: Final = 300.0  # between two checks of a feature that is held back, and of the containers' mounts
 
 
 T = TypeVar("T")
@@ -100,7 +98,8 @@ class Keeper:
         self._is_backlog_sent = False  # an entry has all of ``_from_backlog``, and is not settled yet
         self._scanned = self._first_copy = False
         self._store_seconds = 0.0
-        self._wake, self._wake_backlog = asyncio.Event(), asyncio.Event()
+        self._wake = asyncio.Event()
+        self._wake_backlog = asyncio.Event()
 
     @property
     def run_number(self) -> int:
@@ -119,7 +118,8 @@ class Keeper:
     @property
     def stored(self) -> StoredFiles | None:
         """Return the view of the files in the stores, or None while the first scan or a backlog is not stored."""
-        return self._recorder.stored if self._recorder and self.confirmed and not self._backlog.files else None
+        is_complete = self.confirmed and not self._backlog.files
+        return self._recorder.stored if self._recorder and is_complete else None
 
     def received(self) -> None:
         """React to newly arrived WAL: collect the file events, and start a round if there are changes to store.
@@ -152,25 +152,28 @@ class Keeper:
             stack.callback(self._backlog.close)
             stack.callback(self._observer.close)
             recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
-            await self._look_for_containers()
+            await look_for_containers(self._set)
             if isinstance(self._set.source, Folder):
                 self._absence = stack.enter_context(closing(self._absence_of(self._set.source, recorder)))
             self._first_copy = recorder.completeness.pending == NEVER_SCANNED
             stored_to = Stamp(recorder.completeness.up_to, recorder.known_us)
             began_us = self._observer.begin(stored_to, recorder.last_change_ns, self._on_event)
             recorder.gaps.unseen(stored_to.at_us, began_us)
-            self._recorder, recorder.writer.on_change = recorder, self._settled
+            self._recorder = recorder
+            recorder.writer.on_change = self._settled
             may_delete = self._absence.may_delete if self._absence else lambda _: True
             reading = Reading(self._set.source, recorder.stored, FileNamer(stores.keyring), may_delete)
-            awaited = [self._set.waits and lane is Lane.ROUND for lane in Lane]
-            lanes = [await stack.enter_async_context(stores.uploads(awaited=each)) for each in awaited]
+            uploads = {}
+            for lane in Lane:
+                is_awaited = self._set.waits and lane is Lane.ROUND
+                uploads[lane] = await stack.enter_async_context(stores.uploads(awaited=is_awaited))
             work = (
-                self._rounds(recorder, reading, lanes[0]),
-                self._work_off_backlog(recorder, reading, lanes[1]),
-                self._store_deferred(recorder, reading, lanes[2]),
+                self._rounds(recorder, reading, uploads[Lane.ROUND]),
+                self._work_off_backlog(recorder, reading, uploads[Lane.BACKLOG]),
+                self._store_deferred(recorder, reading, uploads[Lane.DEFERRED]),
                 self._ticks(recorder),
                 self._check_regularly(recorder),
-                self._review_regularly(recorder),
+                review_regularly(self._set, recorder.stored, self._observer),
             )
             tasks = list(map(asyncio.create_task, work))
             if self._set.heals:
@@ -225,8 +228,9 @@ class Keeper:
         """
         if self._recorder is None:
             return
-        writer, waits = self._recorder.writer, self._waits
-        if waits and waits[-1].slots == writer.sent:
+        writer = self._recorder.writer
+        waits = self._waits
+        if waits and waits[-1].slots == writer.sent:  # no entry was sent since, so one wait covers both positions
             waits[-1].position = position
         else:
             waits.append(_Wait(writer.sent, position, since))
@@ -282,7 +286,8 @@ class Keeper:
             await recorder.writer.wait_for_room()
             if not self._observer.noticed:
                 continue
-            began, position = self._clock.monotonic(), self._observer.position
+            began = self._clock.monotonic()
+            position = self._observer.position
             with recorder.batch(reading, uploads) as batch:
                 whole = await self._read_noticed(recorder, batch, began)
                 self._scanned = self._scanned or whole
@@ -291,7 +296,8 @@ class Keeper:
                 self._observer.noticed.add(change.path, change.stamp)
             self._round = []
             if self._scanned and not again:
-                self._release(position, 0.0 if whole or not batch.reads else began)
+                is_measured = bool(batch.reads) and not whole
+                self._release(position, began if is_measured else 0.0)
             self._wake_backlog.set()
             self.received()
 
@@ -357,40 +363,24 @@ class Keeper:
         """Read the changed files into a batch, and upload each pack that fills up. Much work runs in a thread."""
         steps = batch.read(changes)
         few = self._set.waits and len(changes) <= _FEW_FILES and sum(each.size for each in changes) <= _FEW_BYTES
-        while next(steps, False) if few else await asyncio.to_thread(next, steps, False):
+        while True:
+            has_more = next(steps, False) if few else await asyncio.to_thread(next, steps, False)
+            if not has_more:
+                return
             few = False
             if batch.has_attributes and batch.reading.stored.takes_attributes is None:
-                batch.reading.stored.takes_attributes = await self._may_store_attributes(warn=True)
+                batch.reading.stored.takes_attributes = await may_store_attributes(self._set, warn=True)
             await batch.packer.upload_full()
-
-    async def _may_store_attributes(self, *, warn: bool = False) -> bool:
-        """Ask whether the feature for files' extended attributes may be used. With ``warn``, log a refusal."""
-        if (reason := await self._set.gate(Feature.FILE_ATTRIBUTES)) and warn:
-            event, hint = "the ACLs and extended attributes of files are not stored yet", "threefold upgrade check"
-            log_event(event, level="warning", set=self._set.name, reason=reason, hint=hint)
-        return not reason
-
-    async def _look_for_containers(self) -> bool:
-        """Check whether the set is a container's volume, and return whether that was found only now."""
-        source = self._set.source
-        return isinstance(source, Folder) and await asyncio.to_thread(source.look_for_containers)
-
-    async def _review_regularly(self, recorder: Recorder) -> None:
-        """Request a scan when extended attributes may be stored at last, or a container has mounted the set."""
-        while True:
-            await self._clock.sleep(_REVIEW_S)
-            if recorder.stored.takes_attributes is False and await self._may_store_attributes():
-                recorder.stored.takes_attributes = True
-                self._observer.scan_soon()
-            if await self._look_for_containers():
-                self._observer.scan_soon()
 
     async def _work_off_backlog(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
         """Store the backlog in the background, one entry at a time. A change is pending until it is on two stores."""
         while True:
             await self._wake_backlog.wait()
             self._wake_backlog.clear()
-            while self._backlog.files and (changes := await self._take_backlog()):
+            while self._backlog.files:
+                changes = await self._take_backlog()
+                if not changes:
+                    break
                 with recorder.batch(reading, uploads) as batch:
                     await self._read(batch, changes)
                     again = await recorder.append(batch, uploads, Lane.BACKLOG, self._progress)
@@ -398,12 +388,14 @@ class Keeper:
                 await recorder.writer.wait_for_slots(recorder.writer.sent)
                 self._backlog.add(again)
                 self._backlog.done(changes)
-                self._from_backlog, self._is_backlog_sent = (), False
+                self._from_backlog = ()
+                self._is_backlog_sent = False
             self._first_copy = self._first_copy and bool(self._backlog.files)
 
     async def _take_backlog(self) -> Sequence[Change]:
         """Take the changes for one entry from the backlog, and remember them as being stored."""
-        size = int(min(max(quorum_rate(self._set.stores.stores.values()) * _BACKLOG_S, _FEW_BYTES), _BACKLOG_BYTES))
+        rate = quorum_rate(self._set.stores.stores.values())
+        size = int(min(max(rate * _BACKLOG_S, _FEW_BYTES), _BACKLOG_BYTES))
         self._from_backlog = await asyncio.to_thread(self._backlog.take, WAIT_FILES, size)
         return self._from_backlog
 
@@ -411,7 +403,8 @@ class Keeper:
         """Regularly store the open and the busy files. They are gaps of their own, and so do not count as pending."""
         while True:
             began = self._clock.monotonic()
-            if self._scanned and (noticed := self._observer.take_deferred()):
+            noticed = self._observer.take_deferred() if self._scanned else None
+            if noticed:
                 self._is_storing_deferred = True
                 with recorder.batch(reading, uploads) as batch:
                     await self._read(batch, await self._in_background(noticed, recorder, list))
@@ -419,9 +412,8 @@ class Keeper:
                 for change in again:
                     self._observer.defer(change.path, change.stamp)
                 self._is_storing_deferred = False
-            await self._clock.sleep(
-                min(1.0 + _DEFERRED_PAUSE[0] * (self._clock.monotonic() - began), _DEFERRED_PAUSE[1])
-            )
+            factor, max_pause_s = _DEFERRED_PAUSE
+            await self._clock.sleep(min(1.0 + factor * (self._clock.monotonic() - began), max_pause_s))
 
     async def _check_regularly(self, recorder: Recorder) -> None:
         """Look every second for what no event announces, and record changed gaps in the journal.
@@ -475,17 +467,27 @@ class Keeper:
         The earliest change that is still outstanding sets the limit, whether it is unnoticed, noticed, in a round, in
         the backlog or unreadable. ``lane`` is None for an entry without files.
         """
-        recorder, is_sent = self._recorder, lane is Lane.BACKLOG or self._is_backlog_sent
+        recorder = self._recorder
+        is_sent = lane is Lane.BACKLOG or self._is_backlog_sent
         unstored = self._reporter.unstored(() if is_sent else self._from_backlog)
-        if recorder is None or not self._scanned:
-            return Progress(*(recorder.completeness[1:] if recorder else (0, NEVER_SCANNED)), 0, unstored)
-        now_us, observed = self._primary.now_us(), self._reporter.observed(self._absence)
-        recorder.gaps.update(observed, min([now_us, *(each.at_us for each in self._round)]), now_us)
-        pending = self._backlog.files - (len(self._from_backlog) if is_sent else 0)
+        if recorder is None:
+            return Progress(0, NEVER_SCANNED, 0, unstored)
+        if not self._scanned:  # until its first scan, this run repeats what the earlier ones have recorded
+            return Progress(recorder.completeness.up_to, recorder.completeness.pending, 0, unstored)
+        now_us = self._primary.now_us()
+        observed = self._reporter.observed(self._absence)
+        round_began_us = min([now_us, *(each.at_us for each in self._round)])
+        recorder.gaps.update(observed, round_began_us, now_us)
+        pending = self._backlog.files
+        if is_sent:
+            pending -= len(self._from_backlog)
         stamps = [self._observer.complete_to, *self._observer.noticed.stamps()]
-        stamps += self._round if lane is not Lane.ROUND else ()
-        stamps += [self._backlog.earliest] if pending and self._backlog.earliest else []
-        positions, unreadable = [each.after for each in stamps], self._condition.unreadable
+        if lane is not Lane.ROUND:  # the round's own entry has these changes
+            stamps += self._round
+        if pending and self._backlog.earliest:
+            stamps.append(self._backlog.earliest)
+        positions = [each.after for each in stamps]
+        unreadable = self._condition.unreadable
         if unreadable and recorder.completeness.pending > 0:
             positions.append(recorder.completeness.up_to)  # a scan gives these paths later stamps
         else:

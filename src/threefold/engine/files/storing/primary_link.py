@@ -185,7 +185,8 @@ async def _part(link: ReplicationLink, stores: SetStores) -> int:
     It comes from a beacon that the leader has written just now. Raises Unavailable if no such beacon names this server
     within `_LEADER_WAIT_S`.
     """
-    clock, first = stores.clock, None
+    clock = stores.clock
+    first = None
     until = clock.monotonic() + _LEADER_WAIT_S
     while clock.monotonic() < until:
         if leader := await beacon.read_leader(stores.stores, stores.keyring):

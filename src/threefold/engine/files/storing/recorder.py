@@ -89,7 +89,8 @@ class Recorder:
         """
         moment = Moment(primary.part, primary.timeline)
         self.writer = writer
-        branches, trusted = catalogue.summary.branches, not (protected.store_all or catalogue.lost)
+        branches = catalogue.summary.branches
+        trusted = not (protected.store_all or catalogue.lost)
         lineage = Lineage(branches, moment) if len(branches) > 1 else None
         self.stored = StoredFiles(catalogue.table, lineage, writer.run, trusted=trusted)
         self.completeness = catalogue.summary.completeness[moment.line]
@@ -104,7 +105,8 @@ class Recorder:
         self.lost = catalogue.lost
         self._batches: list[Batch] = []
         self._sent_at: deque[tuple[int, float]] = deque()
-        self._entries, self._bytes = catalogue.entries, 0
+        self._entries = catalogue.entries
+        self._bytes = 0
         self._compaction: asyncio.Task[None] | None = None
 
     @property
@@ -171,22 +173,35 @@ class Recorder:
         # Nothing is awaited from here on, so the entry is checked against exactly the entries before it.
         again = batch.drop_overtaken()
         self._note_unreadable(batch)
-        for other in self._batches if lane is Lane.ROUND else ():
-            if other is not batch:  # it may have read a file that is gone by now
-                other.replaced.update(batch.examined)
+        if lane is Lane.ROUND:
+            for other in self._batches:
+                if other is not batch:  # it may have read a file that is gone by now
+                    other.replaced.update(batch.examined)
         records = self._record(batch)
         up_to, pending, known_us, unstored = progress(lane)
-        now = Completeness(self.completeness.line, min([up_to, *(each.stamp.after for each in again)]), pending)
-        known_us, before = min([known_us, *(each.stamp.earliest_us for each in again)]), self.completeness.pending
-        renamed = [each for each in unstored if each.pending] != [each for each in self._unstored if each.pending]
-        if records or renamed or self.gaps.has_news or bool(pending) != bool(before) or before < 0 <= pending:
-            healed = () if pending else tuple((key, self._primary.now_us()) for key in self.lost)
-            self.lost = self.lost if pending else []
+        # The set is not complete beyond the changes that have to be read again.
+        up_to = min([up_to, *(each.stamp.after for each in again)])
+        known_us = min([known_us, *(each.stamp.earliest_us for each in again)])
+        if records or self._has_news(pending, unstored):
+            healed: tuple[tuple[str, int], ...] = ()
+            if not pending:
+                healed = tuple((key, self._primary.now_us()) for key in self.lost)
+                self.lost = []
+            now = Completeness(self.completeness.line, up_to, pending)
             entry = Entry(
                 records, entry.chunks, entry.containers, completeness=(now,), healed=healed, unstored=unstored
             )
             self._send(replace(entry, known_us=known_us), own_pack, batch.packer)
         return again
+
+    def _has_news(self, pending: int, unstored: tuple[Unstored, ...]) -> bool:
+        """Decide whether an entry is needed even without versions, given the pending changes and unstored paths."""
+        before = self.completeness.pending
+        is_first_scan = before < 0 <= pending  # `NEVER_SCANNED` is negative
+        backlog_began_or_ended = bool(pending) != bool(before)
+        named_now = [each for each in unstored if each.pending]
+        named_before = [each for each in self._unstored if each.pending]
+        return named_now != named_before or self.gaps.has_news or backlog_began_or_ended or is_first_scan
 
     async def append_content(self, batch: Batch, uploads: Uploads) -> None:
         """Store an entry that has only the chunks of a batch, and wait until it is on two stores. Raises Fenced."""
@@ -228,7 +243,9 @@ class Recorder:
         """
         self._bytes += self.writer.append(self.gaps.added_to(entry), own_pack, packer)
         self._sent_at.append((self.writer.sent, self._primary.clock.monotonic()))
-        self._entries, self.completeness, self._unstored = self._entries + 1, entry.completeness[0], entry.unstored
+        self._entries += 1
+        self.completeness = entry.completeness[0]
+        self._unstored = entry.unstored
 
     def compact_if_due(self, *, busy: bool) -> None:
         """Start writing a manifest in the background if the journal has grown long enough since the last one.
@@ -236,8 +253,12 @@ class Recorder:
         ``busy`` says that there is a backlog, after which another manifest would be due. Only the upper limit of
         `JOURNAL_ENTRIES` applies then.
         """
-        wanted = min(max(self._condition.files // _FILES_PER_ENTRY, JOURNAL_ENTRIES[0]), JOURNAL_ENTRIES[1])
-        due = self._entries >= JOURNAL_ENTRIES[1] if busy else self._entries >= wanted or self._bytes >= _JOURNAL_BYTES
+        min_entries, max_entries = JOURNAL_ENTRIES
+        if busy:
+            due = self._entries >= max_entries
+        else:
+            wanted = min(max(self._condition.files // _FILES_PER_ENTRY, min_entries), max_entries)
+            due = self._entries >= wanted or self._bytes >= _JOURNAL_BYTES
         if due and (self._compaction is None or self._compaction.done()):
             self._compaction = asyncio.create_task(self._compact())
 
@@ -248,21 +269,25 @@ class Recorder:
 
     async def _compact(self) -> None:
         """Write a manifest that covers the journal so far. A failure is logged, and delays the next attempt."""
-        entries, size = self._entries, self._bytes
+        entries = self._entries
+        size = self._bytes
         try:
             done = await compact(self._set.stores.another())
         except ThreefoldError as error:
             log_event("cannot write a manifest", level="warning", set=self._set.name, error=error.message)
             await self._primary.clock.sleep(_COMPACTION_RETRY_S)
             return
-        self._entries, self._bytes = self._entries - entries, self._bytes - size
+        # Entries that were sent during the compaction count towards the next one.
+        self._entries -= entries
+        self._bytes -= size
         log_event("manifest written", set=self._set.name, number=done.manifest)
 
     def _note_unreadable(self, batch: Batch) -> None:
         """Update the set's list of unreadable paths: remove the files that a batch has read, and add its failures."""
-        for path in batch.examined if self._condition.unreadable else ():
-            if path not in batch.folders:
-                self._condition.unreadable.pop(path, None)
+        if self._condition.unreadable:
+            for path in batch.examined:
+                if path not in batch.folders:
+                    self._condition.unreadable.pop(path, None)
         for each in batch.unreadable:
             self._condition.cannot_read(*each)
 
@@ -273,7 +298,8 @@ class Recorder:
         """
         if not batch.reads:
             return b""
-        reads, now_us = batch.reads.values(), self._primary.now_us()
+        reads = batch.reads.values()
+        now_us = self._primary.now_us()
         versions = [self._stamped(each, now_us) for each in reads]
         for read, version in zip(reads, versions, strict=True):
             self._condition.stored(version, read.previous, now_us, moved=bool(read.reused), appended=read.appended)
@@ -291,10 +317,13 @@ class Recorder:
 
         Its position ``after`` is never below that of the path's previous version.
         """
-        stamp, version, previous = read.change.stamp, read.version, read.previous
+        stamp = read.change.stamp
+        version = read.version
+        previous = read.previous
         ahead_us = self._primary.ahead_us
         changed_us = time_of_change(stamp, version, previous, read.folders, ahead_us=ahead_us, now_us=now_us)
-        after = max(stamp.after, previous.after if previous else 0)
+        previous_after = previous.after if previous else 0
+        after = max(stamp.after, previous_after)
         origin = self.writer.run, self.completeness.line, after, self._primary.position, changed_us, stamp.watched
         return Version(*version[:12], *origin, *version[-2:])
 
@@ -330,7 +359,9 @@ async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
     and then looks for a new claim, so one of the two sees the other. If there is a claim, it writes a newer manifest
     and raises Unavailable, so that the next run compares the files again.
     """
-    stores, branch, known = catalogue.stores, catalogue.summary.branches[line], catalogue.manifest_number
+    stores = catalogue.stores
+    branch = catalogue.summary.branches[line]
+    known = catalogue.manifest_number
     if branch.first_run == run and branch.parent and await stores.newest(object_keys.CLAIMS, known) != known:
         await compact(stores.another())
         raise Unavailable(f"a new history of {stores.name} began during a compaction; its files are compared again")

@@ -143,7 +143,9 @@ class Observer:
         """
         if not self._set.waits:
             return Stamp(*self._scanned_to)
-        watched = Stamp(*self._scanned_to) if self.is_partly_scanned else Stamp(self.position, self._collected_us)
+        watched = Stamp(self.position, self._collected_us)
+        if self.is_partly_scanned:  # in the folders without a watch, only a scan notices a change
+            watched = Stamp(*self._scanned_to)
         return min([watched, *self._held.stamps()])
 
     def begin(self, complete_to: Stamp, last_change_ns: int, on_event: Callable[[], None]) -> int:
@@ -156,14 +158,16 @@ class Observer:
         if self._set.waits and isinstance(self._set.source, Folder):
             self._watch = Watch(self._set.source)
             asyncio.get_running_loop().add_reader(self._watch.fileno(), on_event)
-        self._scanned_to, self._doubt_ns = _Point(*complete_to[:2]), last_change_ns - _DOUBT_NS
+        self._scanned_to = _Point(*complete_to[:2])
+        self._doubt_ns = last_change_ns - _DOUBT_NS
         self._next_retry = self._clock.monotonic() + _RETRY_S
         self._request_scan(self.noticed)
         return self._scan_start.time_us
 
     def close(self) -> None:
         """Stop watching the set, and release the kernel's watches."""
-        watch, self._watch = self._watch, None
+        watch = self._watch
+        self._watch = None
         if watch:
             asyncio.get_running_loop().remove_reader(watch.fileno())
             watch.close()
@@ -197,21 +201,32 @@ class Observer:
         The events get the previous position as their stamp. If a few folders have no watch, a scan of them is noticed
         too, whenever WAL has arrived, and otherwise every `_BLIND_S`.
         """
-        watch, position = self._watch, self._primary.position
+        watch = self._watch
+        # The position is read before the queue: a file that was closed before a commit up to it has its event there.
+        position = self._primary.position
         if watch is not None:
-            began_us, events = self._primary.now_us(), watch.read()
+            began_us = self._primary.now_us()
+            events = watch.read()
             if not watch.has_blind:
                 self._collected_us = began_us
             elif position > self.position or self._clock.monotonic() >= self._next_blind:
-                self._collected_us, self._next_blind = began_us, self._clock.monotonic() + _BLIND_S
+                self._collected_us = began_us
+                self._next_blind = self._clock.monotonic() + _BLIND_S
                 events += [(path, Happened.TREE) for path in self._awaited_blind(watch)]
             if events:
-                paused = self._is_paused()
-                stamp = Stamp(self.position, self._primary.now_us())
-                stamp = stamp.unwatched() if paused else stamp
-                for path, happened in events:
-                    self._note(self._held if paused else self.noticed, path, happened, stamp)
+                self._note_all(events)
         self.position = position
+
+    def _note_all(self, events: Sequence[tuple[bytes, Happened]]) -> None:
+        """Stamp events with the position at which the queue was last empty, and sort each of them."""
+        is_paused = self._is_paused()
+        stamp = Stamp(self.position, self._primary.now_us())
+        into = self.noticed
+        if is_paused:  # the file is read only after the pause, and may have changed again by then
+            stamp = stamp.unwatched()
+            into = self._held
+        for path, happened in events:
+            self._note(into, path, happened, stamp)
 
     def collect_all(self) -> None:
         """Collect the kernel's events, and also request a scan of the few folders without a watch, even without WAL."""
@@ -226,12 +241,22 @@ class Observer:
         """
         if self._watch is not None and self._watch.remote:
             raise ThreefoldError(f"{self._set.location} is now on {self._watch.remote}, which cannot be watched")
-        if scanning and self._set.scan_s + (took := self._clock.monotonic() - self._scan_began) > self.scan_seconds:
-            self._measure(took)
+        if scanning:
+            took = self._clock.monotonic() - self._scan_began
+            if self._set.scan_s + took > self.scan_seconds:
+                self._measure(took)
         for path in self._deferred.keys() - self._open.keys() - self._condition.busy.deferred:  # no gap names it now
-            (self._held if self._is_paused() else self.noticed).add(path, self._deferred.pop(path)[0].unwatched())
-        if not self._set.waits and self._clock.monotonic() >= self._next_scan and not (scanning or self._is_paused()):
+            self._end_deferral(path, self.noticed)
+        is_scan_due = not self._set.waits and self._clock.monotonic() >= self._next_scan
+        if is_scan_due and not scanning and not self._is_paused():
             self._request_scan(self.noticed)
+
+    def _end_deferral(self, path: bytes, into: Noticed) -> None:
+        """Move the deferred change of a path to ``into``, or hold it back during a pause."""
+        if self._is_paused():
+            into = self._held
+        stamp, _ = self._deferred.pop(path)
+        into.add(path, stamp.unwatched())  # the stamp is that of the first write, and later ones may have followed
 
     def take(self) -> tuple[Noticed, int]:
         """Hand the noticed changes over to a round, together with the ctime from which on a scan must read a file.
@@ -239,7 +264,8 @@ class Observer:
         A file that changed so shortly before the previous round may have changed again within the same tick of the file
         system's clock, so its status proves nothing.
         """
-        taken, self.noticed = self.noticed, Noticed()
+        taken = self.noticed
+        self.noticed = Noticed()
         doubt_ns = self._doubt_ns
         if not self._is_paused():
             self._doubt_ns = microseconds(self._clock.now()) * 1000 - _DOUBT_NS
@@ -274,7 +300,8 @@ class Observer:
     def _review_usage(self, watch: Watch) -> None:
         """Update ``usage``, and log once when the limit of watches comes near, or when fanotify takes over."""
         usage = watch.usage()
-        usage = usage._replace(advice="") if self.is_partly_scanned else usage
+        if self.is_partly_scanned:
+            usage = usage._replace(advice="")
         if usage.advice and not self.usage.advice:
             log_event(usage.advice, level="warning", set=self._set.name)
         if usage.has_fanotify and not self.usage.has_fanotify:
@@ -286,11 +313,13 @@ class Observer:
 
         In the second case, the set becomes partly scanned, and a scan in the background is requested.
         """
-        if not self.is_partly_scanned and (blind := watch.few_blind()) is not None:
+        if self.is_partly_scanned:
+            return []
+        blind = watch.few_blind()
+        if blind is not None:
             return blind
-        if not self.is_partly_scanned:
-            self.is_partly_scanned = True
-            self.scan_soon()
+        self.is_partly_scanned = True
+        self.scan_soon()
         return []
 
     def _measure(self, seconds: float) -> None:
@@ -310,7 +339,8 @@ class Observer:
         These are the unreadable paths, every `_RETRY_S`. With ``scan``, it is also the whole set when its next scan is
         due. The result is empty during a pause.
         """
-        found, now = Noticed(), self._clock.monotonic()
+        found = Noticed()
+        now = self._clock.monotonic()
         if self._watch is None or self._is_paused():
             return found
         if now >= self._next_retry:
@@ -326,11 +356,14 @@ class Observer:
 
         During a pause, these changes are held back instead.
         """
-        found, now = Noticed(), self._clock.monotonic()
+        found = Noticed()
+        now = self._clock.monotonic()
         self._open = {path: writes for path, writes in self._open.items() if now - writes.last < _STAYS_OPEN_S}
-        for path in [path for path, (_, since) in self._deferred.items() if now - since >= OPEN_S]:
-            (self._held if self._is_paused() else found).add(path, self._deferred.pop(path)[0].unwatched())
-            if (writes := self._open.get(path)) and writes.first == writes.last:
+        due = [path for path, (_, since) in self._deferred.items() if now - since >= OPEN_S]
+        for path in due:
+            self._end_deferral(path, found)
+            writes = self._open.get(path)
+            if writes and writes.first == writes.last:
                 del self._open[path]  # truncate(2) and a change of the mtime are single writes that no close follows
         return found
 
@@ -356,9 +389,12 @@ class Observer:
 
         Its changes can have happened at any time since the start of the last finished scan, so they get that position.
         """
-        self._scan_start, self._scan_began = _Point(self.position, self._primary.now_us()), self._clock.monotonic()
-        into.add_tree(b"", Stamp(self._scanned_to.position, self._scan_start.time_us, False, self._scanned_to.time_us))
-        self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
+        self._scan_start = _Point(self.position, self._primary.now_us())
+        self._scan_began = self._clock.monotonic()
+        previous = self._scanned_to
+        into.add_tree(b"", Stamp(previous.position, self._scan_start.time_us, watched=False, since_us=previous.time_us))
+        pause = _FULL_SCAN_S if self._set.waits else self._set.scan_s
+        self._next_scan = self._clock.monotonic() + pause
 
     def _note(self, into: Noticed, path: bytes, happened: Happened, stamp: Stamp) -> None:
         """Sort one event of the kernel: add its path to the changes ``into``, or defer it so that commits do not wait.
@@ -370,7 +406,8 @@ class Observer:
             into.note_write(path)
             self.defer(path, stamp)
             now = self._clock.monotonic()
-            self._open[path] = (self._open.get(path) or _Writes(stamp.at_us, now, now))._replace(last=now)
+            writes = self._open.get(path) or _Writes(stamp.at_us, now, now)
+            self._open[path] = writes._replace(last=now)
         elif happened is Happened.TREE or (happened is Happened.ATTRIBUTES and path in self._condition.unreadable):
             into.add_tree(path, stamp)
             # The close of such a file has another path now, or was lost. Its next write notes it again.

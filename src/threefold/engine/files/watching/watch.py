@@ -99,7 +99,9 @@ class Watch:
         self._limit = watch_limit()
         self._found: list[tuple[bytes, Happened]] = []  # taken from the queue, and not yet returned
         self._additions = 0
-        folder.before_listing, folder.before_reading, folder.folders = self._add, self._add_file, 0
+        folder.before_listing = self._add
+        folder.before_reading = self._add_file
+        folder.folders = 0
         _OF_THIS_PROCESS.add(self)
 
     @property
@@ -119,7 +121,8 @@ class Watch:
             if self._marks is not None:
                 self._marks.close()
         self._mounts.close()
-        self._folder.before_listing, self._folder.before_reading = lambda *_: None, lambda *_: None
+        self._folder.before_listing = lambda *_: None
+        self._folder.before_reading = lambda *_: None
         _OF_THIS_PROCESS.discard(self)
 
     def read(self) -> list[tuple[bytes, Happened]]:
@@ -129,13 +132,16 @@ class Watch:
         """
         with self._lock:
             self._drain()
-            found, self._found = self._found, []
-            for path, mask in self._marks.read() if self._marks else ():
+            found = self._found
+            self._found = []
+            marked = self._marks.read() if self._marks else ()
+            for path, mask in marked:
                 if mask != flags.MODIFY or self._folder.has(path):  # fanotify also reports the writes to a deleted file
                     found += self._meaning(path, mask)
         root = self._folder.identity()
         if self._mounts.changed() or root != self._root:
-            self._root, self.remote = root, self._folder.remote_file_system()
+            self.remote = self._folder.remote_file_system()
+            self._root = root
             found.append((b"", Happened.TREE))
         return found
 
@@ -149,7 +155,8 @@ class Watch:
                 return None
             blind = list(self._folders.blind)
             self._folders.blind -= {each for each in blind if not self._folder.has(each)}
-        todo, left = blind.copy(), _SHORT_SCAN - len(blind)
+        todo = blind.copy()
+        left = _SHORT_SCAN - len(blind)
         while todo and left >= 0:
             entries = list(islice(self._folders.entries(todo.pop()), left + 1))
             todo += [path for path, is_folder in entries if is_folder]
@@ -177,7 +184,8 @@ class Watch:
     def usage(self) -> Usage:
         """Describe this set's use of watches, with advice if the sets of this process together are near the limit."""
         self._limit = watch_limit()
-        limit, needed = self._limit or WatchLimit(0), sum(each._needed() for each in _OF_THIS_PROCESS)  # noqa: SLF001
+        limit = self._limit or WatchLimit(0)
+        needed = sum(each._needed() for each in _OF_THIS_PROCESS)  # noqa: SLF001
         remedy = f"as root: {limit.command(needed)}, and the same value in /etc/sysctl.d"
         advice = ""
         if self.has_blind:
@@ -233,7 +241,8 @@ class Watch:
         with self._lock:
             if self._marks is not None or self._inotify.closed:
                 return
-            self._marks, watched = Marks(self._poller), list(self._folders.paths.items())
+            self._marks = Marks(self._poller)
+            watched = list(self._folders.paths.items())
         for watch, path in watched:
             with self._lock:
                 if self._inotify.closed:
