@@ -113,8 +113,8 @@ def decide_prune(
     usable = [survey.summaries[name] for name in heads]
     if not usable:
         return PruneDecision(blocked="there is no usable snapshot")
-    # An endangered snapshot is kept like any other, but makes no other snapshot redundant. So each rule applies twice:
-    # to all usable snapshots, and to the sure ones alone.
+    # An endangered snapshot is kept like any other, but makes no other snapshot redundant. So the policy and the
+    # rule for a fork apply twice: to all usable snapshots, and to the sure ones alone.
     sure = [each for each in usable if each.id not in survey.endangered]
     held = _parts_for_losses(survey.with_loss, sure)
     by_policy = kept(sure, policy, now) | kept(usable, policy, now)
