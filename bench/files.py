@@ -56,7 +56,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=float, default=5000, help="their total size; default: 5000")
     parser.add_argument("--scale", type=int, default=20, help="of pgbench, for later; default: 20 (300 MB)")
     parser.add_argument("--many", type=int, default=1_000_000, help="files for first, restart; default: 1000000")
-    parser.add_argument("--dir", type=Path, help="a folder on the disk to measure; copy needs 6 times the files' size")
+    parser.add_argument("--dir", type=Path, help="a folder on the disk to measure, with 8 times the files' size free")
     parser.add_argument("--json", action="store_true", help="print only one JSON object to stdout")
     options = parser.parse_args()
     found: dict[str, Any] = {"machine": machine(), "peers": {}}

@@ -8,6 +8,7 @@ read from the disk. Each time includes the start of the program, and a restore e
 from __future__ import annotations
 
 import os
+import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -28,6 +29,7 @@ from bench.rig import STORES, Rig
 from threefold.kernel.errors import NotFound
 from threefold.setup.create import BUCKET
 
+_RESTORED: Final = "restored-"  # the names of the targets begin with it
 _RESTIC_PACKAGE: Final = "restic=0.18.1"
 _CONNECTIONS: Final = ("--option", "s3.connections=8")  # as many as a restore of Threefold uses; restic's default is 5
 _RESTORE_OPTIONS: Final = (*_CONNECTIONS, "--no-lock")
@@ -54,6 +56,7 @@ def compare(folder: Path | None, files: int, megabytes: float, rounds: int) -> d
         for _ in range(rounds):
             for name, measure in (("restic", _restic), ("ours", _ours)):
                 rig.empty_stores()
+                _free_space(rig)
                 os.sync()
                 drop_page_cache(agent.folder)
                 runs[name].append(measure(rig, agent))
@@ -73,9 +76,11 @@ def restores(folder: Path | None, files: int, megabytes: float, rounds: int) -> 
             files_seed.store_folder(rig, agent)
             backup.result()
         for _ in range(rounds):
+            _free_space(rig)
             runs["restic"].append(_restic_restore(rig, agent, environment))
             runs["ours"].append(_our_restore(rig, agent))
         bare = dict.fromkeys(runs["ours"][0], 0.0) | {"restore_s": bare_restore(agent.folder, rig.base / "bare")}
+        print(f"... bare writes: {bare['restore_s']:.1f} s", file=sys.stderr, flush=True)
     return {name: medians(of) for name, of in runs.items()} | {"bare writes": bare}
 
 
@@ -96,7 +101,7 @@ def _ours(rig: Rig, agent: Agent) -> Figures:
 
 
 def _our_restore(rig: Rig, agent: Agent) -> Figures:
-    into = Path(tempfile.mkdtemp(dir=rig.base))
+    into = Path(tempfile.mkdtemp(prefix=_RESTORED, dir=rig.base))
     command = rig.threefold("files", "restore", SET, "--into", str(into), "--quiet", "--config", str(rig.config))
     return _restore(rig, command, {}, into, agent.folder)
 
@@ -125,7 +130,7 @@ def _restic_backup(agent: Agent, environment: Mapping[str, str], *options: str) 
 
 
 def _restic_restore(rig: Rig, agent: Agent, environment: Mapping[str, str]) -> Figures:
-    into = Path(tempfile.mkdtemp(dir=rig.base))
+    into = Path(tempfile.mkdtemp(prefix=_RESTORED, dir=rig.base))
     command = [_program(), "restore", "latest", "--quiet", *_RESTORE_OPTIONS, "--target", str(into)]
     return _restore(rig, command, environment, into, agent.folder)
 
@@ -140,9 +145,16 @@ def _restore(rig: Rig, command: Sequence[str], environment: Mapping[str, str], i
     seconds = time.monotonic() - began
     if _sizes(into) != _sizes(original):
         raise RuntimeError(f"{' '.join(command)} did not restore all files")
-    for path in filter(Path.is_file, into.rglob("*")):
-        os.truncate(path, 0)  # after many deletions, ext4 without a journal is slow to find a free inode
+    # Already now, because removing the files at the end can take minutes.
+    print(f"... {Path(command[0]).name}: {seconds:.1f} s, {ran.cpu_s:.1f} CPU s", file=sys.stderr, flush=True)
     return {"restore_s": seconds, "restore_cpu_s": ran.cpu_s, "restore_mb": ran.peak_mb}
+
+
+def _free_space(rig: Rig) -> None:
+    """Empty the files of the earlier restores. After deleting them, ext4 without a journal is slow to find an inode."""
+    for path in filter(Path.is_file, rig.base.glob(f"{_RESTORED}*/**/*")):
+        if path.stat().st_size:
+            os.truncate(path, 0)
 
 
 def _sizes(folder: Path) -> dict[str, int]:
