@@ -33,6 +33,7 @@ LIMITS = {
     "failback.run": 625,
     "failover.run": 625,
     "files.agent": 450,
+    "files.run": 350,
     "guard.run": 150,
     "init.run": 350,
     "list.run": 350,
