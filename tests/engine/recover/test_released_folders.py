@@ -109,6 +109,16 @@ def test_a_change_keeps_the_fields_that_other_builds_need(tmp_path: Path) -> Non
     assert json.loads((data / MARKER).read_text()) == saved | {"isolated": True}
 
 
+@pytest.mark.parametrize("damage", [{"replay_end": "0/30000?0"}, {"replay_start": 7}, {"reused": []}])
+def test_a_marker_with_a_damaged_field_is_invalid_and_its_folder_is_kept(
+    tmp_path: Path, damage: dict[str, Any]
+) -> None:
+    data = _write(tmp_path / "data", RECOVERY | REPLAYING | {"finished": False} | damage)
+    assert read_marker(data) == Marker()
+    with pytest.raises(Refused, match="not empty"):  # its server may have been used
+        Destination.of(data, (), {}).claim(Marker())
+
+
 # Runs before the released build's command, and kills it when it has opened a hundred files of the databases.
 _KILL_DURING_RESTORE = """
 import os, signal, sys

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final, NotRequired, TypedDict, TypeVar
 
 from threefold.engine.recover.folder.writing import DRAFT_SUFFIX, write_durably
+from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
 
 MARKER: Final = "threefold-recovery.json"
@@ -169,7 +170,7 @@ def read_marker(folder: Path) -> Marker:
         return _parse(Marker, json.loads((folder / MARKER).read_text()))
     except (FileNotFoundError, NotADirectoryError):
         return Marker()
-    except (ValueError, TypeError):
+    except (ValueError, TypeError, BadInput):
         return Marker()  # not written by this program, which replaces the marker atomically
 
 
@@ -198,8 +199,8 @@ def remove_marker(folder: Path) -> None:
 _R = TypeVar("_R", bound=_Record)
 # The fields of `Marker` whose values are no plain JSON.
 _PARSERS: Final[Mapping[str, Callable[[Any], object]]] = {
-    "replay_end": Lsn.parse,
-    "replay_start": Lsn.parse,
+    "replay_end": lambda saved: Lsn.parse(str(saved)),
+    "replay_start": lambda saved: Lsn.parse(str(saved)),
     "reused": lambda saved: _parse(ReusedFolders, saved),
     "files": lambda saved: _parse(PendingFiles, saved),
     "files_if_used": lambda saved: _parse(PendingFiles, saved),
@@ -208,7 +209,7 @@ _PARSERS: Final[Mapping[str, Callable[[Any], object]]] = {
 
 
 def _parse(kind: type[_R], saved: object) -> _R:
-    """Make a record of a JSON object. Raises TypeError or ValueError for any other value, or if a field is missing."""
+    """Make a record of a JSON object. Raises TypeError for another value or a missing field, BadInput for a bad LSN."""
     if not isinstance(saved, dict):
         raise TypeError("not a JSON object")
     names = {each.name for each in _stored_fields(kind)}
