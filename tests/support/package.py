@@ -13,6 +13,7 @@ from functools import cache
 from pathlib import Path
 
 from tools.package.formats import write_debian
+from tools.package.stages import Stages
 
 from tests.support import ROOT
 from tests.support.certificates import system_environment
@@ -25,6 +26,7 @@ NEWER = "99.0.0"
 def packages() -> Path:
     """A folder with the result of `make package` in dist/, the archive's files in unpacked/, and a .deb of `NEWER`.
 
+    Its wheels/ has the locked libraries, from which pip installs without a network.
     THREEFOLD_TEST_PACKAGES names a folder that stays. If it exists, it is used as it is.
     """
     if kept := os.environ.get("THREEFOLD_TEST_PACKAGES"):
@@ -44,6 +46,7 @@ def _build(folder: Path) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX)
         command = ["make", "package", f"PYTHON={sys.executable}", options]
         subprocess.run(command, cwd=ROOT, env=system_environment(), check=True)
+        shutil.copytree(Stages((CACHE / "package").resolve()).builder() / "wheels", folder / "wheels")
     folder.chmod(0o755)
     script = f"""
     mkdir unpacked; tar -xf dist/*.tar.gz -C unpacked --strip-components 1; cp -al unpacked newer; cd newer

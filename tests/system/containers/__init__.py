@@ -14,6 +14,8 @@
   output, the alerts on the phone, and the recovery after the loss of the server and a store.
 - docs/howto/docker-compose.md, with stand-ins for the official images: an Alpine database and its volume of files are
   protected, drilled, lost with a store, and recovered. Then the database changes to Debian's image.
+- An upgrade: release 0.3.0 is installed with pip, and its services move to the Debian package during commits and
+  uploads. A new machine then recovers every confirmed file and row from two stores. `-s` shows the longest waits.
 - The chart: the control plane separates the DRaaS servers, and refuses to evict both. The pods protect a PostgreSQL
   with CloudNativePG's settings, run all four jobs, serve metrics, and survive a killed leader and an outage of all
   stores. A recovery has every confirmed commit.
