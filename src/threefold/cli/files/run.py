@@ -22,11 +22,10 @@ from threefold.engine.files.restoring.in_place import folders_above
 from threefold.engine.files.restoring.restore import Existing, restore_files
 from threefold.engine.files.restoring.result import Restored, unstored_lines
 from threefold.engine.files.sources.folder import followed_folders
-from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.machine.malloc import keep_large_blocks
-from threefold.kernel.output.words import plural, sentence, size
+from threefold.kernel.output.words import plural, sentence, shown_path, size
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Why

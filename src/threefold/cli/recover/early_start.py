@@ -15,9 +15,9 @@ from threefold.cli.recover.files import FilesOutcome
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.progress import BarProgress
 from threefold.engine.recover.files.file_sets import RecoveredSet
-from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.folder.running_mark import present
 from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import shown_path
 from threefold.postgres.server.postmaster import postmaster_of
 
 Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people

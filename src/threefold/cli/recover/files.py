@@ -22,12 +22,11 @@ from threefold.engine.files.restoring.result import unstored_lines
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.set_restore import recover_files
-from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.installation import in_image
 from threefold.kernel.output.progress import Progress
-from threefold.kernel.output.words import plural, size
+from threefold.kernel.output.words import plural, shown_path, size
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import time_of

@@ -11,11 +11,11 @@ from typing import Final
 from threefold.engine.eject.file_sets import DELETED_FILES, FILES, ExportedSet
 from threefold.engine.eject.sort_script import SCRIPT
 from threefold.engine.recover.conf_files.settings_files import conf_lines
-from threefold.engine.recover.folder.destination import shown_path
 from threefold.engine.recover.machine.needs import Need
 from threefold.engine.recover.wal.uncommitted import first_records, statement
 from threefold.engine.recover.wal.wal_scan import between, created_tablespaces
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.words import shown_path
 from threefold.postgres.server.accepted_settings import setting_line
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.storage.vault.manifest import Summary

@@ -80,3 +80,8 @@ def first_line(error: BaseException) -> str:
     The following lines of PostgreSQL's errors may quote rows.
     """
     return " ".join(str(error).strip().partition("\n")[0].split()) or type(error).__name__
+
+
+def shown_path(path: str) -> str:
+    """Return a path as printable text, with escapes for bytes that are not UTF-8."""
+    return path.encode(errors="surrogateescape").decode(errors="backslashreplace")

@@ -11,10 +11,11 @@ from threefold.engine.files.sources.mounts import mounted_within
 from threefold.engine.files.sources.source import excluding
 from threefold.engine.files.sources.volumes import ends_with_container, is_volume
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse
-from threefold.engine.recover.folder.destination import existing_parent, shown_path
+from threefold.engine.recover.folder.destination import existing_parent
 from threefold.engine.recover.folder.marker import PendingFiles
 from threefold.engine.recover.reuse.old_sets import inside
 from threefold.kernel.errors import Refused
+from threefold.kernel.output.words import shown_path
 from threefold.postgres.server.folders import links
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment

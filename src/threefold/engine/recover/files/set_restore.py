@@ -32,7 +32,7 @@ from threefold.engine.files.sources.source import excluding
 from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.engine.recover.files.later_sets import LaterSets, has_usable_root
 from threefold.engine.recover.files.set_paths import NOT_EMPTY, SetPaths
-from threefold.engine.recover.folder.destination import existing_parent, shown_path
+from threefold.engine.recover.folder.destination import existing_parent
 from threefold.engine.recover.folder.marker import PendingFiles, editing_marker, read_marker
 from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.reuse.old_sets import inside, set_aside_differing
@@ -41,7 +41,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.output.progress import Progress
-from threefold.kernel.output.words import plural
+from threefold.kernel.output.words import plural, shown_path
 from threefold.kernel.parsing.time_text import iso
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment

@@ -29,6 +29,7 @@ from threefold.engine.recover.folder.writing import disk_errors
 from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.user_shell import as_owner
+from threefold.kernel.output.words import shown_path
 from threefold.postgres.binaries import Account, find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import chown_tree
@@ -368,11 +369,6 @@ def _make_folder(folder: Path) -> None:
 def _sibling(into: Path) -> Path:
     """Return the folder next to the data folder in which tablespaces are placed by default."""
     return into.with_name(f"{into.name}-tablespaces")
-
-
-def shown_path(path: str) -> str:
-    """Return a path as printable text, with escapes for bytes that are not UTF-8."""
-    return path.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
 def existing_parent(path: Path) -> Path:

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.folder.destination import Destination, shown_path
+from threefold.engine.recover.folder.destination import Destination
 from threefold.engine.recover.folder.marker import editing_marker
 from threefold.engine.recover.folder.writing import write_durably
 from threefold.engine.recover.plan.log import OpenLog, has_record_after
@@ -25,6 +25,7 @@ from threefold.engine.recover.wal.restored_wal import Horizon
 from threefold.engine.recover.wal.stop_point import StopPoint, cut, find_stop_point
 from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import shown_path
 from threefold.postgres.server.control import LIMITS
 from threefold.postgres.wal.database_records import COPY_DATABASE, CREATE_DATABASE
 from threefold.postgres.wal.record_search import WholeRecord
