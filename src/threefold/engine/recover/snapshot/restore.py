@@ -49,7 +49,7 @@ async def restore(  # noqa: PLR0913 - options with defaults, given by name
 
     - ``resumed`` says that the folders have files already. They are compared, and unknown ones are deleted.
     - ``wal_bytes`` is what the caller will write afterwards. The disk space is checked for the snapshot and this WAL.
-    - ``sync`` is false for a temporary copy.
+    - ``sync`` is false for a temporary copy, and if the caller syncs the folder later.
     - ``release`` is false if the folder needs more files before a server may start; then call `Destination.release`.
     - ``on_prepared`` is called when the folders exist and nothing more is deleted, so that the caller can add files.
     - ``matches`` has the chunks that are in place, if the caller has compared the files.
