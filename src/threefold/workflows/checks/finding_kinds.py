@@ -22,8 +22,9 @@ _CRITICAL: Final = (Severity.CRITICAL,)
 class FindingKind:
     """What the findings of one kind mean, in Markdown.
 
-    ``subject`` stands for the rest of their ids, such as "STORE" for "store-room/S1". ``severities`` are those of a
-    fault in the running system. ``remedy`` is given if it is the same for all findings of the kind.
+    ``subject`` stands for the rest of their ids, such as "STORE" for "store-room/S1". ``severities`` are those that
+    the running system shows, and a test compares them with the checks. ``remedy`` is given if it is the same for all
+    findings of the kind.
     """
 
     meaning: str
@@ -43,7 +44,9 @@ FINDING_KINDS: Final[Mapping[str, FindingKind]] = {
     # The primary
     "role": FindingKind("Threefold's role cannot log in, or its password expires within 14 days."),
     "slots": FindingKind("A replication slot will fill the primary's disk, or PostgreSQL will give up Threefold's."),
-    "certificate": FindingKind("A certificate of a store, or one that `dsn` uses, ends within 14 days.", "WHOSE"),
+    "certificate": FindingKind(
+        "The certificate of a store's `endpoint`, its `ca_file`, or one that `dsn` uses, ends within 14 days.", "WHOSE"
+    ),
     "sort-order": FindingKind("A replica sorts text in another order than the primary, so its queries can miss rows."),
     "unlogged-tables": FindingKind(
         "A recovery gives this table empty. More than three in a database share one finding.", "DATABASE/TABLE"
@@ -86,8 +89,8 @@ FINDING_KINDS: Final[Mapping[str, FindingKind]] = {
     "verify-failed": FindingKind("The same for `threefold verify`."),
     # The leader's machine
     "clock": FindingKind(
-        "The clock differs from the stores' by over 5 minutes, or it has jumped that far within the last day. "
-        "`clock/STORE` names a store whose own clock is wrong.",
+        "The clock differs from the stores' by over 5 minutes. Or it has jumped that far within the last day, and no "
+        "store on another machine confirms the new time. `clock/STORE` names a store whose own clock is wrong.",
         remedy=SYNCHRONIZE,
     ),
     "line-slow": FindingKind("The line to the stores is [too slow](status.md#the-line) for the average WAL."),
@@ -106,13 +109,16 @@ FINDING_KINDS: Final[Mapping[str, FindingKind]] = {
         "The receiver has not accepted an alert or the heartbeat, or its secret cannot be read.", "RECEIVER"
     ),
     "alerts-unreachable": FindingKind(
-        "The webhook's server refuses a connection, or the mail server refuses the login or an address.",
+        "The server of the webhook or the phone refuses a connection, or the mail server the login or an address.",
         "RECEIVER",
         remedy=receivers.REMEDY,
     ),
     # The emergency desk
-    "desk-away": FindingKind("The emergency desk does not answer its site."),
-    "desk-feed": FindingKind("The last feed of the desk has failed, or three feeds are missing."),
+    "desk-away": FindingKind("The emergency desk does not answer its site, or it serves another one."),
+    "desk-feed": FindingKind(
+        "The last feed of the desk has failed, or three feeds are missing. It is a note until the first feed.",
+        severities=(Severity.WARNING, Severity.NOTE),
+    ),
     "site-silent": FindingKind("At the desk: the site sends no heartbeat."),
     "desk-mail": FindingKind("The desk's mail server refuses the connection, the login or the sender."),
 }
