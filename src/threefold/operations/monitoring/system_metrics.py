@@ -19,7 +19,7 @@ _TASKS = {"snapshot": "snapshot", "scrub": "complete scrub", "drill": "passed dr
 PROTECTED = Metric(
     "threefold_protected",
     "1 only if each confirmed commit was measured to be on two stores, whatever the files and earlier losses. It is"
-    " never 1 with async durability.",
+    " never 1 with async durability. With a managed PostgreSQL, it concerns the commits of the copy.",
 )
 STATE = Metric(
     "threefold_protection_state", "By `state`: 1 for the current state of `threefold status`, 0 for the others."
@@ -79,7 +79,9 @@ UPGRADE_AGE = Metric(
     "threefold_upgrade_age_seconds", "How long an upgrade of PostgreSQL has paused fail-over; 0 without an upgrade."
 )
 UPGRADE_MAX_AGE = Metric("threefold_upgrade_max_age_seconds", "The setting `[alerts] max_upgrade_age`; 0: no limit.")
-FAILING_CHANNELS = Metric("threefold_alert_receivers_failing", "Receivers that do not accept a message about a fault.")
+FAILING_CHANNELS = Metric(
+    "threefold_alert_receivers_failing", "Receivers that do not accept a message about a fault, or the heartbeat."
+)
 STANDBY_READY = Metric("threefold_standby_ready", "By `site`: 1 if its standby can take over, or the site is active.")
 
 
