@@ -30,7 +30,8 @@ sys.stderr.write(" ".join(sys.modules))
 """
 _LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "pydantic", "rich", "structlog"}
 _LIGHT = re.compile(
-    r"threefold\.(kernel(\.(errors|report|version|hints|installation|process_image|user_shell))?"
+    r"threefold\.(kernel(\.(errors|report|version|installation|local_files))?"
+    r"|kernel\.output(\.(hints|user_shell))?|kernel\.process(\.process_image)?"
     r"|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|invocation|log_mode|settings_options))?)"
     r"|threefold\.assembly(\.bootstrap(\.crm_plugin)?)?|threefold_crm(\.plugin|\.commands(\.\w+(\.options)?)?)?"
 )

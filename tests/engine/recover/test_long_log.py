@@ -196,7 +196,7 @@ async def test_the_write_back_begins_when_the_replay_has_ended_and_takes_the_lar
     class EndsTheReplay:
         async def sleep(self, seconds):
             signal.unlink(missing_ok=True)
-            await CLOCK.sleep(seconds)
+            await asyncio.sleep(0)
 
     monkeypatch.setattr(fast_replay, "start_write_back", watched)
     async with fast_replay.early_write_back(tmp_path, EndsTheReplay()):
