@@ -125,6 +125,25 @@ async def test_an_outage_of_the_stores_is_two_messages_whoever_is_first(office, 
     assert all(isinstance(end.facts[name], type(value)) for name, value in single[0].facts.items())
 
 
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_an_all_clear_that_a_lost_server_did_not_deliver_says_nothing_about_the_present(office, is_late) -> None:
+    old = office.node()
+    office.world.commits = GOING_ON
+    assert await office.after(100) == ["protection began"]
+    office.world.commits = WAITING
+    if is_late:
+        office.world.receiver_error = "no answer"
+        assert await office.after(100) == []
+        old.task.cancel()
+        office.node(machine="new")
+        assert await office.after(300) == []
+        office.world.receiver_error = ""
+    assert await office.after(100) == ["protection over"]
+    for message in (office.got["phone"][-1], office.got["webhook"][-1]):
+        assert ("RESOLVED: delayed message, as of 2026-01-01 00:0" in message.subject) == is_late
+    assert ("Users can save" in office.text) != is_late
+
+
 async def test_the_guards_message_states_when_the_second_store_failed(office) -> None:
     leader = office.node()
     leader.cut("S2")

@@ -13,6 +13,7 @@ from threefold.operations.monitoring.fault_log import FaultEntry
 
 _STAGES: Final = {"worse": "it got worse: ", "continues": "not over yet: ", "reminder": "reminder: "}
 _SUBJECT_CHARACTERS: Final = 120
+_MAY_BE_OUTDATED: Final = "The state may have changed since then. `threefold status` shows the present one."
 # Receivers rely on these kinds being critical, and on "files" being a warning. Other alerts follow their finding.
 _CRITICAL: Final = frozenset(
     {
@@ -44,10 +45,25 @@ class Message:
     facts: Mapping[str, Any]
 
 
-def fault_message(system: str, entry: FaultEntry) -> Message:
-    """Build the message for an entry of the fault log. That of an event has all fields of a single fault's."""
-    if not entry.is_event:
-        return _single_message(system, entry)
+def fault_message(system: str, entry: FaultEntry, *, is_late: bool = False) -> Message:
+    """Build the message for an entry of the fault log. ``is_late`` says that its delivery was held up."""
+    if is_late and not entry.began:
+        entry = _as_of_its_time(entry)
+    return _event_message(system, entry) if entry.is_event else _single_message(system, entry)
+
+
+def _as_of_its_time(entry: FaultEntry) -> FaultEntry:
+    """Reword the end of a fault, so that it says nothing about the present.
+
+    An undelivered entry stays in the stores. After a disaster, the new server sends it before anything is protected.
+    """
+    _, ended = _times(entry)
+    text = f"delayed message, as of {_moment(ended)}, {entry.text}"
+    return replace(entry, text=text, telling=replace(entry.telling, meaning=_MAY_BE_OUTDATED))
+
+
+def _event_message(system: str, entry: FaultEntry) -> Message:
+    """Build the message about an event, which has all fields of a single fault's."""
     told = entry.telling
     single = _single_message(system, replace(entry, fault=told.lead))
     label = single.facts["severity"].upper() if entry.began else "RESOLVED"

@@ -39,6 +39,7 @@ _OBSERVATION_LAG_S: Final = 12.0
 _READ_INTERVAL_S: Final = 300.0
 _MAX_RETRY_PAUSE_S: Final = 60.0
 _URGENT_S: Final = 1.5  # an announcement waits this long for the stores, and for another sender
+_LATE_S: Final = 180.0  # more than a few attempts at a delivery take
 _MAX_SENDING_S: Final = 15.0  # no further delivery begins after this time, because the lock expires
 
 
@@ -73,6 +74,7 @@ class Notifier:
         self._sender = sender
         self._clock = clock
         self._report = report
+        self._started_at = clock.now().timestamp()
         self._lock = SenderLock(clock.new_id())
         self._findings: Mapping[Finding, float] = {}
         self._view: View | None = None
@@ -262,7 +264,7 @@ class Notifier:
         for entry in [each for each in entries if name in each.pending]:
             if entry.fault in blocked or self._clock.monotonic() > deadline:
                 continue
-            message = fault_message(self._system, entry)
+            message = fault_message(self._system, entry, is_late=self._is_late(entry))
             if reason := await deliver(channel, message, self._clock.now()):
                 blocked.add(entry.fault)
                 self._failed(name, reason)
@@ -272,6 +274,12 @@ class Notifier:
                 self._report("alert delivered", to=name, subject=message.subject)
         if not blocked:
             self.failures.pop(name, None)
+
+    def _is_late(self, entry: FaultEntry) -> bool:
+        """Decide whether an entry has waited so long for its delivery that it may be outdated."""
+        # A single fault has the time of its observation, which [alerts] delay separates from a punctual message.
+        may_have_waited = entry.is_event or entry.at < self._started_at
+        return may_have_waited and self._clock.now().timestamp() - entry.at > _LATE_S
 
     def _failed(self, name: str, reason: str) -> None:
         if self.failures.get(name) != reason:
