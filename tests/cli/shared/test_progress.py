@@ -30,3 +30,12 @@ def test_a_finished_bar_fits_80_columns_and_shows_no_unknown_speed() -> None:
     progress.close()
     assert "?" not in screen.getvalue()
     assert len(screen.getvalue().rstrip()) + len("162.8 MB/s") < 80
+
+
+def test_a_step_that_needs_less_than_its_total_shows_what_it_has_done() -> None:
+    screen = StringIO()
+    progress = BarProgress(Console(file=screen, width=200))
+    progress.step("fetch-wal", "fetching the log", total=438_000_000)
+    progress.advance(100_000_000)
+    progress.close()
+    assert "100.0/100.0 MB" in screen.getvalue()

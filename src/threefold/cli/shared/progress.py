@@ -77,7 +77,9 @@ class BarProgress:
         if failed:
             self._bars.columns = (TextColumn("[red]✗[/]"), *self._bars.columns[1:])
         else:
-            self._bars.update(self._task, total=task.total or 1, completed=task.total or 1)
+            # A step can need less than its total, as the fetch of the log up to a target time does.
+            done = task.completed or task.total or 1
+            self._bars.update(self._task, total=done, completed=done)
         self._bars.stop()
         self._bars = None
 

@@ -50,6 +50,7 @@ async def start_and_promote(
     """
     progress.step("replay", "replaying the log", total=total, unit="bytes")
     meter = ReplayMeter(server, segment_size)
+    counted = 0
     await server.start(wait=False)
     try:
         # `ready` is asked first: until the replay begins, the control file still says "in production", which is the
@@ -59,10 +60,13 @@ async def start_and_promote(
                 raise recovery_error(server)
             if replayed := meter.newly_replayed():
                 progress.advance(replayed)
+                counted += replayed
             await clock.sleep(_POLL_S)
     except BaseException:
         server.kill()
         raise
+    if total is not None:  # the meter misses the first and the last segments
+        progress.advance(max(total - counted, 0))
     history = _newest_history(server)
     return Promoted(history.timeline, begins_at(history))
 
