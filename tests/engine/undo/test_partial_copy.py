@@ -10,9 +10,10 @@ import pytest_asyncio
 
 from tests.support.postgres.cluster import BOTH_IN_TURN
 from tests.support.undo.site import SILENT, records_site
+from threefold.engine.recover.snapshot import preparation
 from threefold.engine.undo.catalog import read_catalog
 from threefold.engine.undo.live_view import LiveView, read_login
-from threefold.engine.undo.past import copy, selection
+from threefold.engine.undo.past import selection
 from threefold.engine.undo.session import LiveDatabase
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
@@ -63,7 +64,7 @@ async def here(running, monkeypatch):
 
 @pytest.fixture
 def restores():
-    with patch.object(copy, "restore", side_effect=copy.restore) as calls:
+    with patch.object(preparation, "restore", side_effect=preparation.restore) as calls:
         yield calls
 
 

@@ -33,7 +33,7 @@ START = Header(ObjectKind.START, 1, 0, SCOPE.writer, 1)
 _RELEASED_TAKE_OVER = """
 import asyncio, pickle, sys
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.keys import Keyring
 from threefold.quorum.driver import Driver
 from threefold.quorum.objects import Codec
 from threefold.quorum.takeover import Refused, Scope, take_over
