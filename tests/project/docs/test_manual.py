@@ -23,11 +23,26 @@ def test_the_readme_is_short_and_begins_with_maturity_commands_and_a_picture() -
         assert text in "\n".join(lines[:22])
 
 
-def test_the_figures_of_the_readme_are_those_of_the_page_on_performance() -> None:
-    figures = set(re.findall(r"\d+(?:\.\d+)?", (ROOT / "docs/explanation/performance.md").read_text()))
-    quoted = re.findall(r"\d+(?:\.\d+)?", str(list(table_rows("README.md", "", "Threefold"))))
-    assert quoted
-    assert set(quoted) <= figures
+def measured(titles: tuple[str, ...], row: str, column: int) -> str:
+    """Return one cell of the page on performance, without its unit. ``titles`` are the first ones of its table."""
+    (cells,) = (each for each in table_rows("docs/explanation/performance.md", *titles) if each[0] == row)
+    return cells[column].split()[0]
+
+
+def test_each_figure_of_the_readme_is_that_of_its_measurement() -> None:
+    commits = ("clients", "`pg_receivewal`: TPS")
+    replay = ("pgBackRest's store and replay",)
+    snapshot = ("", "seconds", "CPU s: command, stores, PostgreSQL")
+    files = ("100,000 files, 5 GB",)
+    expected = [
+        (measured(commits, "8", 5), measured(commits, "8", 2)),
+        (measured(commits, "32, 20 ms away", 5), measured(commits, "32, 20 ms away", 2)),
+        (measured(replay, "a local folder, tuned", 2), measured(replay, "a local folder, tuned", 1)),
+        (measured(snapshot, "Threefold recovery, `--production`", 1), measured(snapshot, "pgBackRest recovery", 1)),
+        (measured(files, "Threefold", 1), measured(files, "restic", 1)),
+    ]
+    rows = table_rows("README.md", "", "Threefold", "the peer")
+    assert [(ours.split()[0], theirs.split()[0]) for _, ours, theirs, _ in rows] == expected
 
 
 def test_the_index_lists_each_page_once() -> None:
