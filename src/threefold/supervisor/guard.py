@@ -24,6 +24,7 @@ from threefold.supervisor.up_lock import OWN_GUARD
 _POLL_S: Final = 1.0
 _FROZEN_S: Final = 3.0
 _START_TIMEOUT_S: Final = 10.0
+_SLOW_START_S: Final = 60.0  # for a new guard whose process exists, as on a busy machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,7 @@ class GuardKeeper:
         self._reports = reports
         self._clock = clock
         self._replaced: int | None = None  # the guard that the last start replaces
+        self._started: int | None = None  # the process of the last start
 
     def is_responsible(self) -> bool:
         """Return whether `up` has to run the guard, because no service or container does."""
@@ -64,8 +66,8 @@ class GuardKeeper:
         try:
             if self.is_responsible() and not runs_this_version(self._files):
                 self._replaced = running_pid(self._files)
-                pid = start_guard(self._files, self._duty.config)
-                report(reports.note, Detail(f"starting the guard, as process {pid}"))
+                self._started = start_guard(self._files, self._duty.config)
+                report(reports.note, Detail(f"starting the guard, as process {self._started}"))
         except (ThreefoldError, OSError) as error:
             report(reports.warn, f"the guard did not start, so commits can wait without a limit: {with_hint(error)}")
 
@@ -90,12 +92,14 @@ class GuardKeeper:
 
     async def _until_started(self, within_s: float) -> bool:
         """Wait for a new guard, which has no process id until it holds its lock. Returns whether it has got so far."""
-        deadline = self._clock.monotonic() + within_s
-        while self._clock.monotonic() < deadline:
+        began = self._clock.monotonic()
+        while True:
             await self._clock.sleep(_POLL_S)
             if running_pid(self._files) not in {None, self._replaced}:
                 return True
-        return False
+            is_starting = self._started is not None and psutil.pid_exists(self._started)
+            if self._clock.monotonic() - began >= (_SLOW_START_S if is_starting else within_s):
+                return False
 
     async def _until_ended(self) -> None:
         """Wait until no guard runs, and kill a frozen one."""
