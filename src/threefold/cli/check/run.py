@@ -17,7 +17,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.words import plural
-from threefold.workflows.checks.on_request import Checked, run_all
+from threefold.workflows.checks.on_request import Checked, run_all, verdict
 from threefold.workflows.status.health import setup_of
 
 _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
@@ -44,10 +44,8 @@ async def check(given: CheckOptions) -> None:
     output.report(facts, *lines, escape(scope), *([] if failed else [ready]))
     if failed:
         names = ", ".join(finding.subject for finding in failed)
-        concerns_setup = any(each.required and each.finding.severity is Severity.CRITICAL for each in checked)
-        state = "not ready to protect" if concerns_setup else "not protected"
         raise Refused(
-            f"{state}; failed checks: {names}",
+            f"{verdict(checked)}; failed checks: {names}",
             hint=f"follow the instruction below each ✗{view.RUN_AGAIN}",
         )
 

@@ -63,11 +63,11 @@ from threefold.supervisor.servers import CRM, PROTECT, SOURCE
 from threefold.supervisor.stack import Stack
 from threefold.supervisor.up_lock import HeldLock
 from threefold.workflows.checks import site_stores
+from threefold.workflows.checks.subjects import OF_A_STORE
 from threefold.workflows.disaster.lone_store import lone_store_refusal
 from threefold.workflows.status.setup_list import SetupItem, setup_list
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
-_OF_A_STORE: Final = ("store ", "lock on ")
 _PRIMARY_POLL_S: Final = 2.0
 _ACTIVE_SITE_TIMEOUT_S: Final = 15.0
 _RELOAD_S: Final = 5.0
@@ -337,8 +337,8 @@ class ExistingPrimarySteps:
         findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
         failed = [each["name"] for each in findings if each["level"] == "failed" and each["required"]]
         # A disaster may have taken a store with the primary. Two stores continue a log, but a new one needs three.
-        if any(name.startswith(_OF_A_STORE) for name in failed) and refuse and await _has_log(stack):
-            failed = [name for name in failed if not name.startswith(_OF_A_STORE)]
+        if any(name.startswith(OF_A_STORE) for name in failed) and refuse and await _has_log(stack):
+            failed = [name for name in failed if not name.startswith(OF_A_STORE)]
         self._findings.add(findings, refuses=refuse and bool(failed))
         if refuse and failed:
             raise Refused(
