@@ -19,7 +19,8 @@ from threefold.kernel.lsn import Lsn
 from threefold.operations.drill.application import cause_in
 from threefold.operations.drill.criteria import Terms, concluded, missed
 from threefold.operations.drill.recovery_point import doubt_about
-from threefold.operations.drill.result import Criteria, DrillResult, Participant, RecoveryPoint, Scope
+from threefold.operations.drill.result import Criteria, DrillResult, Failure, Participant, RecoveryPoint, Scope
+from threefold.operations.drill.result_words import summary
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 BEGUN = DrillResult("id", "passed", "", "", Scope("crm"), Criteria("", ""))
@@ -79,3 +80,10 @@ def test_an_unknown_loss_is_a_deviation_and_a_loss_beyond_the_objective_fails(rp
 def test_the_log_has_every_confirmed_commit_only_while_commits_wait_for_the_stores(change):
     assert not doubt_about(LEADER, NOW)
     assert doubt_about(replace(LEADER, **change), NOW)
+
+
+def test_a_stopped_drill_says_where_its_deviation_is():
+    stopped = concluded(
+        TERMS.applied_to(replace(BEGUN, outcome="stopped", failure=Failure("recover", "a switch", ""))), TERMS, NOW
+    )
+    assert dict(summary(stopped))["Deviations"] == "1, for root on db1, by 2027-01-31; see the report"

@@ -38,9 +38,17 @@ def summary(result: DrillResult) -> list[tuple[str, str]]:
         requests = plural(sum(each.requests for each in cost.stores), "request")
         read = size(sum(each.bytes_read for each in cost.stores))
         rows.append(("Cost", f"{money(cost.money, cost.currency)}: {requests}, {read} read"))
-    first = result.deviations[0] if result.deviations else None
-    rows.append(("Deviations", f"{len(result.deviations)}, for {first.owner}, by {first.due}" if first else "none"))
+    rows.append(("Deviations", _deviation_count(result)))
     if result.outcome == "passed":
         rows += [("", f"- {each.text}") for each in result.deviations]
         rows += [("Limits", f"{text} The report lists the others.") for text in result.not_checked[:1]]
     return rows
+
+
+def _deviation_count(result: DrillResult) -> str:
+    """Say how many deviations there are, and who has to resolve them. Only a passed drill lists them below that."""
+    if not result.deviations:
+        return "none"
+    first = result.deviations[0]
+    where = "" if result.outcome == "passed" else "; see the report"
+    return f"{len(result.deviations)}, for {first.owner}, by {first.due}{where}"

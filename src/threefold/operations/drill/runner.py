@@ -24,7 +24,7 @@ from threefold.operations.drill.steps import Steps
 
 _KILLED = "the drill's process was killed, or its machine stopped"
 _NO_START = "install what is missing, or correct the setting on the primary and take a snapshot; run the drill again"
-_AFTERWARDS = "see `threefold status`; run the drill again when the system is protected, and an incident is resolved"
+_AFTERWARDS = "see `threefold status`; run the drill again when the system is protected, and no incident is open"
 
 
 class Drill:
