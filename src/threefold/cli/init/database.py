@@ -71,8 +71,8 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     login = login_of(database, given.role or REPLICATION_USER, dialogue)
     applications = _applications(login, given.application)
     stores = stores_of(given.store or [], folder, dialogue)
-    own = [folder, *(each.folder for each in stores if isinstance(each, Disk) and each.folder)]
-    parts = FileChoice(login, own, dialogue).choose(applications, given.files or [])
+    store_folders = [each.folder for each in stores if isinstance(each, Disk) and each.folder]
+    parts = FileChoice(login, [folder, *store_folders], dialogue).choose(applications, given.files or [])
     unattended = completed(unattended, dialogue, may_limit=login.manager is None)  # a cluster has its own fail-over
     choices = Choices(given.name or name_from(login.database, "database"), login, stores, ports, parts, unattended)
     with creating_folder(folder, choices, passphrase) as draft:
@@ -86,7 +86,8 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
         store_secret(folder / local_files.SETTINGS, local_files.SUPERUSER, server.superuser)
     sheet = write_sheet(settings, server or ServerFacts(), SystemClock().now())
 
-    warnings = [*_warnings(choices), *store_warnings(settings, trial, outlook)]
+    made = [str(folder), *(f"the contents of {each}" for each in store_folders)]
+    warnings = [*_warnings(choices), *store_warnings(settings, trial, outlook, made)]
     facts = _facts(choices, applications, folder) | {"warnings": warnings, "sheet": sheet} | tried
     facts |= store_facts(trial, outlook)
     state = f"is written, but {together(trial.failed)} cannot be used yet" if trial.failed else "is ready"

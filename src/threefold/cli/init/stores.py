@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -69,8 +69,11 @@ def _rate(activity: Activity) -> str:
     return f"{text} ({bases[activity.basis]})"
 
 
-def store_warnings(settings: Settings, trial: Trial, outlook: Outlook) -> Iterator[str]:
-    """Yield the failed tests, the better choices, and what the stores at the site do not survive."""
+def store_warnings(settings: Settings, trial: Trial, outlook: Outlook, made: Sequence[str]) -> Iterator[str]:
+    """Yield the failed tests, the better choices, and what the stores at the site do not survive.
+
+    ``made`` names the folders that `init` has written.
+    """
     for name in trial.failed:
         tested = trial.stores[name]
         hint = f" Hint: {tested.hint}." if tested.hint else ""
@@ -80,9 +83,7 @@ def store_warnings(settings: Settings, trial: Trial, outlook: Outlook) -> Iterat
             hint = f" Hint: only if the server itself shows this key, write it as host_key of {name}."
         yield f"{name} has not passed its test: {problem}.{hint}"
     if outlook.advice:
-        again = (
-            "To choose again, delete the folders that `init` has just made, before the first `up`, and repeat `init`."
-        )
+        again = f"To choose again before the first `up`, delete {together(made)}, and repeat `init`."
         yield " ".join([*outlook.advice, again])
     if finding := site_finding(settings):
         parts = (finding.cause, finding.consequence, finding.remedy) if finding.is_fault else (finding.text,)
