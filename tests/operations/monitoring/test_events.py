@@ -23,9 +23,10 @@ from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.report import discard_event
 from threefold.operations.monitoring import faults, guard_faults
 from threefold.operations.monitoring.event_rules import EventRules
-from threefold.operations.monitoring.fault_log import entry_from
+from threefold.operations.monitoring.fault_log import EVENT, FaultEntry, Telling, entry_from
 from threefold.operations.monitoring.fault_times import OUTAGE, FaultTimer
 from threefold.operations.monitoring.local_log import LocalLog
+from threefold.operations.monitoring.messages import fault_message
 from threefold.operations.monitoring.notifier import Grouping, Notifier
 from threefold.postgres.host_choice import Host, HostState, Role
 
@@ -141,7 +142,25 @@ async def test_an_all_clear_that_a_lost_server_did_not_deliver_says_nothing_abou
     assert await office.after(100) == ["protection over"]
     for message in (office.got["phone"][-1], office.got["webhook"][-1]):
         assert ("RESOLVED: delayed message, as of 2026-01-01 00:0" in message.subject) == is_late
-    assert ("Users can save" in office.text) != is_late
+    assert ("As of that time: Users can save" in office.text) == is_late
+
+
+async def test_a_running_process_marks_its_own_late_all_clear(office) -> None:
+    office.node()
+    office.world.commits = GOING_ON
+    assert await office.after(100) == ["protection began"]
+    office.world.commits, office.world.receiver_error = WAITING, "no answer"
+    assert await office.after(400) == []
+    office.world.receiver_error = ""
+    assert await office.after(100) == ["protection over"]
+    assert "RESOLVED: delayed message, as of" in office.got["webhook"][-1].subject
+
+
+def test_a_late_all_clear_still_names_the_commits_that_may_be_lost() -> None:
+    caveat = "Another primary may lack the commits of the unprotected period."
+    entry = FaultEntry("1", f"{EVENT}{OUTAGE}", False, 9, 1, "it is over", "", "protect on here", ())
+    entry = replace(entry, telling=Telling("over", "protection", caveat))
+    assert caveat in fault_message("crm", entry, is_late=True).text
 
 
 async def test_the_guards_message_states_when_the_second_store_failed(office) -> None:

@@ -59,7 +59,9 @@ def _as_of_its_time(entry: FaultEntry) -> FaultEntry:
     """
     _, ended = _times(entry)
     text = f"delayed message, as of {_moment(ended)}, {entry.text}"
-    return replace(entry, text=text, telling=replace(entry.telling, meaning=_MAY_BE_OUTDATED))
+    then = entry.telling.meaning  # it can name commits that are lost, and faults that remain
+    meaning = f"{_MAY_BE_OUTDATED} As of that time: {then}" if then else _MAY_BE_OUTDATED
+    return replace(entry, text=text, telling=replace(entry.telling, meaning=meaning))
 
 
 def _event_message(system: str, entry: FaultEntry) -> Message:

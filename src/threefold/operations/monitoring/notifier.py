@@ -74,7 +74,7 @@ class Notifier:
         self._sender = sender
         self._clock = clock
         self._report = report
-        self._started_at = clock.now().timestamp()
+        self._logged_at: dict[str, float] = {}  # by id: when this process logged a single fault's entry
         self._lock = SenderLock(clock.new_id())
         self._findings: Mapping[Finding, float] = {}
         self._view: View | None = None
@@ -167,6 +167,8 @@ class Notifier:
         receivers = tuple(name for name in self.channels if name not in {receiver_of(finding), *grouped})
         entry = self.log.next_entry(finding, self._clock.new_id(), at, self._sender, receivers)
         self.log.merge([replace(entry, in_event=bool(grouped))])
+        self._logged_at = {each.id: self._logged_at[each.id] for each in self.log.entries if each.id in self._logged_at}
+        self._logged_at[entry.id] = self._clock.now().timestamp()
 
     def _add_events(self, view: View | None) -> bool:
         """Log the next steps of the events. Returns whether there were any."""
@@ -278,8 +280,8 @@ class Notifier:
     def _is_late(self, entry: FaultEntry) -> bool:
         """Decide whether an entry has waited so long for its delivery that it may be outdated."""
         # A single fault has the time of its observation, which [alerts] delay separates from a punctual message.
-        may_have_waited = entry.is_event or entry.at < self._started_at
-        return may_have_waited and self._clock.now().timestamp() - entry.at > _LATE_S
+        due_at = self._logged_at.get(entry.id, entry.at)
+        return self._clock.now().timestamp() - due_at > _LATE_S
 
     def _failed(self, name: str, reason: str) -> None:
         if self.failures.get(name) != reason:
