@@ -24,6 +24,7 @@ from threefold.supervisor.file_agents import local_agents
 from threefold.supervisor.flow import start_agents
 from threefold.supervisor.restarts import RestartCallbacks
 from threefold.supervisor.survey import obstacles
+from threefold.workflows import deployment_reader
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 
@@ -109,12 +110,17 @@ def test_the_settings_and_secrets_start_the_stores_of_a_new_machine(tmp_path: Pa
     assert "--stores-only` runs, restore it with the passphrase: threefold keys export" in key.hint
 
 
+@pytest.mark.parametrize(("has_services", "command"), [(False, "up {} --stores-only"), (True, "service install {}")])
 async def test_an_unreachable_local_store_has_the_command_that_starts_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_services: bool, command: str
 ) -> None:
     home = await asyncio.to_thread(_existing_home, tmp_path / "crm")
+    monkeypatch.setattr(deployment_reader, "_STARTED_AT_BOOT", tmp_path)
+    monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: has_services)
+    unit = tmp_path / f"threefold-protect@{home.settings.system.name}.service"
+    unit.write_text(f"ExecStart=threefold protect --config {home.config}")
     monkeypatch.setattr(components, "open_parts", lambda *_, **__: nullcontext())
     with pytest.raises(Unavailable) as caught:
         async with KeyOptions(config=home.config).open("list"):
             raise Unavailable("cannot list snapshots/ on S3 (S3 cannot be reached)", hint="check the network")
-    assert f"threefold up {home.folder} --stores-only" in caught.value.hint
+    assert f"threefold {command.format(home.folder)};" in caught.value.hint

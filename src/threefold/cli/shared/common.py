@@ -72,14 +72,18 @@ def naming_stopped_stores(found: Settings) -> Iterator[None]:
     except Unavailable as error:
         from threefold.setup.home import Home  # noqa: PLC0415 - a slow import
         from threefold.supervisor.up_lock import is_free  # noqa: PLC0415
+        from threefold.workflows.deployment_reader import deployment_of  # noqa: PLC0415
 
         home = Home(found.folder, found)
         unreachable = any(f"{store.name} cannot be reached" in error.message for store in home.local_stores)
         if unreachable and not home.owns_primary and is_free(home.folder):
-            command = f"threefold up {shlex.quote(str(home.folder))} --stores-only"
-            error.hint = f"if the local stores are stopped, run in another terminal: {command}" + (
-                f"; otherwise {error.hint}" if error.hint else ""
-            )
+            folder = shlex.quote(str(home.folder))
+            if deployment_of(found).services_replace_up:
+                start = f"start their services: threefold service install {folder}"
+            else:
+                start = f"run in another terminal: threefold up {folder} --stores-only"
+            otherwise = f"; otherwise {error.hint}" if error.hint else ""
+            error.hint = f"if the local stores are stopped, {start}{otherwise}"
         raise
 
 
