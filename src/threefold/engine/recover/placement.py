@@ -96,7 +96,7 @@ class Placement:
                 return fetched, await self._begin_early(wal, feed)
             found = await wal.finish(progress)
             if sync_later:  # the fetch has ended without the replay, for example at a target time
-                progress.step("restore-sync", "writing everything to the disk")
+                progress.step("restore-sync", "writing everything to the disk", unit="files")
                 await asyncio.to_thread(sync_data_folder, planned.destination.into)
         return fetched, await self._prepare_whole_replay(wal.plan, found)
 
