@@ -178,7 +178,7 @@ active proctype Standbys() {
         require(guard_stops, !is_production(0, replacement) || is_production(0, in_force) || chosen == 0);
         length = 0; last = 0; replacement = 0
     }
-    :: d_step {                 /* files/primary_link.py: the beacon of the open epoch names this very server */
+    :: d_step {                 /* storing/primary_link.py: the beacon of the open epoch names this very server */
         fenced_by == begun && (BROKEN == FILES_BY_ID -> id_of(owner[begun]) : owner[begun]) == 0;
         require(own_files, is_production(0, in_force))
     }
