@@ -132,14 +132,3 @@ def test_a_certificate_is_named_14_days_before_its_end(days: int, words: str | N
 def test_a_slot_is_named_before_the_disk_is_full(slot: Slot, free: float | None, words: str | None) -> None:
     reason = forecast.of_primary(PrimaryOutlook("threefold", None, [slot], GB, 1e6, free), "own")[forecast.SLOTS]
     assert words in reason.text if words else reason is None
-
-
-@pytest.mark.parametrize(("up", "snapshots"), [("threefold up dr", 0), ("threefold up dr", 1), ("", 0)])
-def test_no_manual_step_is_proposed_until_the_first_up_has_taken_its_snapshot(up: str, snapshots: int) -> None:
-    core = Core(commits("", replace(SERVER, sync_state="async")), LEADER, STORES, snapshots=snapshots)
-    hints = [each.remedy for each in judge(core, Surroundings(Setup(up=up))).whole.reasons if each.remedy]
-    if up and not snapshots:
-        assert hints == ["let the first `up` finish; if it has ended, start it again: threefold up dr"]
-    else:
-        assert "ALTER SYSTEM SET synchronous_standby_names" in hints[0]
-        assert ("threefold snapshot" in hints) == (snapshots == 0)

@@ -66,8 +66,7 @@ class Setup:
 
     ``limit_s`` is [system] max_wait, and None for "forever". ``protect`` and ``files`` are the commands that start the
     DRaaS server and the files agent; "" means their own verbs. ``go_on`` is "" if the settings exclude a guard.
-    ``has_spool`` says that [failover] without_quorum is "spool". ``up`` is the command `threefold up` if that has begun
-    to protect this existing database, and else "".
+    ``has_spool`` says that [failover] without_quorum is "spool".
     """
 
     limit_s: float | None = None
@@ -77,7 +76,6 @@ class Setup:
     go_on: str = "threefold guard --now"
     release: str = "threefold down --release"
     has_spool: bool = False
-    up: str = ""
 
     @property
     def way_out(self) -> str:
@@ -273,31 +271,12 @@ def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Asse
     reasons = tuple(
         with_users_commands(each, around.setup) for each in (_going_on if goes_on else iter)(assessment.reasons)
     )
-    if around.setup.up and core.snapshots == 0:
-        reasons = _left_to_up(reasons, around.setup.up)
     waits = [each for each in reasons if _says_that_commits_wait(each)]
     # With a managed source, the application commits elsewhere.
     stopped = bool(waits) and core.only is None and _only_stores_confirm(core) and around.copy is None
     for_us = any(not each.remedy.startswith(START_OTHER) for each in waits) or _has_lost_leader(core)
     way_out = _way_out(core.commits, around.setup) if for_us else ""
     return replace(assessment, reasons=reasons, nobody_can_save=stopped, goes_on=goes_on, way_out=way_out)
-
-
-def _left_to_up(reasons: Sequence[Finding], up: str) -> tuple[Finding, ...]:
-    """Replace the manual steps by one hint while the first `threefold up` is unfinished.
-
-    It takes the first snapshot and only then makes commits wait. Done by hand, both would compete with it.
-    """
-    if not any(Phrase.NOT_LISTED in each.cause for each in reasons):
-        return tuple(reasons)
-
-    def with_hint(reason: Finding) -> Finding:
-        """Return the reason with the hint that fits an unfinished `threefold up`."""
-        if Phrase.NOT_LISTED in reason.cause:
-            return replace(reason, remedy=f"let the first `up` finish; if it has ended, start it again: {up}")
-        return replace(reason, remedy="") if reason.id == "snapshot" else reason
-
-    return tuple(map(with_hint, reasons))
 
 
 def _says_that_commits_wait(reason: Finding) -> bool:

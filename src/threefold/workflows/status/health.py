@@ -28,5 +28,4 @@ def setup_of(settings: Settings) -> Setup:
         if deployment.has_own_folder
         else "on the primary: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
         has_spool=settings.failover.without_quorum == "spool",
-        up=up if deployment.up_protects_existing_database else "",
     )
