@@ -51,3 +51,10 @@ def test_a_failed_store_alone_is_no_verdict_on_the_protection():
     assert verdict([store, Checked(FINDINGS[2])]) == "not all stores are in order"
     assert verdict([store, primary]) == "not ready to protect"
     assert verdict([Checked(FINDINGS[4])]) == "not protected"
+
+
+def test_only_failures_of_two_stores_are_a_verdict_on_the_protection():
+    first, second = (Checked(each, required=True) for each in FINDINGS[-2:])
+    lock = Checked(Finding("lock", Severity.CRITICAL, "timed out", subject="lock on S1"), required=True)
+    assert verdict([first, lock]) == "not all stores are in order"
+    assert verdict([first, second]) == verdict([lock, second]) == "not ready to protect"

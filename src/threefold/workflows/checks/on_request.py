@@ -22,7 +22,7 @@ from threefold.operations.monitoring.store_access import StoreAccess
 from threefold.postgres.sql import read_only_session
 from threefold.workflows.checks.catalogue import checks_of
 from threefold.workflows.checks.context import Context
-from threefold.workflows.checks.subjects import OF_A_STORE
+from threefold.workflows.checks.subjects import store_named_in
 
 _LEADER_S: Final = 7.0  # until the leader has seen the request, run its checks, and written a beacon
 _CHECK_S: Final = 30.0
@@ -68,9 +68,10 @@ async def run_all(parts: Components) -> list[Checked]:
 
 
 def verdict(checked: Sequence[Checked]) -> str:
-    """Say what the failed checks mean. A failed store alone says nothing of the protection, which needs only two."""
+    """Say what the failed checks mean. One failed store says nothing of the protection, which needs only two."""
     failed = [each for each in checked if each.finding.severity is Severity.CRITICAL and not each.accepted]
-    if all(each.finding.subject.startswith(OF_A_STORE) for each in failed):
+    stores = {store_named_in(each.finding.subject) for each in failed}
+    if len(stores) == 1 and all(stores):
         return "not all stores are in order"
     return "not ready to protect" if any(each.required for each in failed) else "not protected"
 

@@ -5,3 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 OF_A_STORE: Final = ("store ", "lock on ")  # how the subjects of requirements.py begin
+
+
+def store_named_in(subject: str) -> str:
+    """Return the store that a finding with this subject is about, or "" if it is about something else."""
+    for prefix in OF_A_STORE:
+        if subject.startswith(prefix):
+            return subject.removeprefix(prefix).partition(":")[0]
+    return ""
