@@ -69,7 +69,8 @@ async def test_a_full_line_is_named_and_causes_no_election_spool_or_reconnection
         assert await here.primary.sql(_SENDER) == sender
         assert (await here.leader()).epoch == 1
         assert "the line is full" in leader.output
-        assert '"error"' not in leader.output
+        errors = [each for each in leader.output.splitlines() if '"error"' in each]
+        assert all("the line is full" in each for each in errors), errors  # an outage is logged with its cause
         await here.same_as_primary()
 
 
