@@ -61,9 +61,8 @@ async def test_a_failed_snapshot_is_reported_and_repeated_and_commits_go_on():
         await leader.wait_for_output("the next snapshot follows a pause")
         await here.status_when(lambda found: (found["recovery_estimate"] or {}).get("log_too_long"))
         text = await printed(here, "status", "--verbose")
-        assert re.search(
-            r"to replay, more than \[snapshot\] max_replay = 1 s.\n  hint: .*`threefold snapshot`", text
-        ), text
+        hint = f"hint: run `threefold snapshot --config {here.config}`"
+        assert f"to replay, more than [snapshot] max_replay = 1 s. {hint}" in " ".join(text.split()), text
         await write_segments(here, 1)
         unreadable.unlink()
         await leader.wait_for_output("snapshot taken for max_replay")
