@@ -68,6 +68,7 @@ class _Site:
         self._variables = os.environ | {
             "PGPASSWORD": _SECRET,
             "THREEFOLD_CONSOLE__LISTEN": f"127.0.0.1:{console}",
+            "TMPDIR": str(base.parent),  # the tests' own is in memory, where a drill's copy would count
             "TZ": f"Etc/GMT{time.gmtime().tm_hour - 14:+d}",  # an afternoon, when no job is due
         }
 
