@@ -14,8 +14,12 @@ from typing import ClassVar
 from argon2 import PasswordHasher, profiles
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from threefold.kernel.crypto import wrapped_keys
 from threefold_crm.edge import passwords
+
+try:
+    from threefold.kernel.crypto import wrapped_keys
+except ImportError:  # the lives also run this file with the released build 7689363a
+    from threefold.kernel import wrapped_keys
 
 RUN_FOLDER = "TF_RUN_FOLDER"  # the variable that names a folder for all processes of one test run
 REAL_PASSWORD_HASHER = passwords._HASHER
