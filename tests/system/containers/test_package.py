@@ -153,6 +153,9 @@ def test_the_readme_a_reboot_an_upgrade_and_the_sheet(net: Network) -> None:
 def test_the_services_need_little_memory_and_take_a_new_receiver(net: Network) -> None:
     here = BareMachine(net)
     crm = here.start_application()
+    # With TLS, libpq keeps a buffer whose size depends on the machine (docs/reference/sizing.md).
+    crm.sql("ALTER SYSTEM SET ssl = off")
+    crm.sql("SELECT pg_reload_conf()")
     for command in _readme(net)[:3]:
         here.enter(command)
     here.wait_until_protected()
