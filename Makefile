@@ -8,7 +8,7 @@ DOCS_VENV := $(VENV)/docs
 PATRONI_VENV := $(VENV)/patroni
 # Workers for two cores: tests with real servers wait half of the time. Whole sites need more processor time each.
 test: JOBS ?= 4
-test-long test-extra coverage soak: JOBS ?= 3
+test-slow coverage soak: JOBS ?= 3
 scenarios containers: JOBS ?= 2
 TESTS = $(BIN)/python -m pytest -n $(JOBS) --durations 15
 # One worker runs a whole file, whose tests share servers. tests/conftest.py puts the slow folders first.
@@ -16,7 +16,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv compile demo test test-all test-turn test-long test-extra containers scenarios durations lint format \
+.PHONY: help venv compile demo test test-all test-turn test-slow containers scenarios durations lint format \
   soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs reference screenshots release package lock clean
 
 help:  ## list the targets
@@ -56,33 +56,30 @@ demo: $(STAMP)  ## protect a sample database, destroy it and recover it
 # Several workers that start at once would each compile all tests: the first run compiles them before.
 test: $(STAMP)  ## run the quickest tests, in minutes; PYTEST="tests/kernel" runs all quick ones of a folder
 	@[ -d tests/kernel/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
-	@$(TESTS) $(BY_FILE) --quickest -m "not (long or scenarios or extra or soak)" $(PYTEST)
+	@$(TESTS) $(BY_FILE) --quickest -m "not (slow or scenarios or soak)" $(PYTEST)
 
 test-all: compile patroni  ## run every test, as root, in parts; it resumes; PART=3 runs one, ARGS=--list shows them
 	@$(BIN)/python -m tools.suite all $(if $(PART),--part $(PART)) $(ARGS)
 	@$(if $(PART)$(findstring --list,$(ARGS))$(findstring --part,$(ARGS)),,$(BIN)/python -m bench.quick)
 
-test-turn: compile patroni  ## run the part of the extra tests that CI runs for this commit
+test-turn: compile patroni  ## run the part of the slow tests that CI runs for this commit
 	@$(BIN)/python -m tools.suite turn $(ARGS)
 
-test-long: patroni  ## test whole sites, pages in a browser, PostgreSQL 15, stores of other vendors and random kills
-	@$(TESTS) $(BY_FILE) -m "long and not (scenarios or extra or soak)" $(PYTEST)
-
-test-extra: patroni  ## run the extra tests of an area: PYTEST=tests/system/patroni
-	@$(TESTS) --dist worksteal -m "extra and not soak" $(PYTEST)
+test-slow: patroni  ## run the slow tests of an area: PYTEST=tests/engine/guard; all of them take hours
+	@$(TESTS) --dist worksteal -m "slow and not (scenarios or podman or soak)" $(PYTEST)
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
-	@$(TESTS) --dist loadgroup -m "scenarios and not (extra or soak)" tests/system/scenarios $(PYTEST)
+	@$(TESTS) --dist loadgroup -m "scenarios and not soak" tests/system/scenarios $(PYTEST)
 
 containers: $(STAMP)  ## build the image, and run it, the systemd units and the chart with Podman, as root
-	@$(TESTS) $(BY_FILE) -m extra tests/system/containers $(PYTEST)
+	@$(TESTS) $(BY_FILE) tests/system/containers $(PYTEST)
 
 durations: $(STAMP)  ## write the durations that test-all or .ci/run measured to tests/durations.tsv
 	@$(BIN)/python -m tools.suite durations
 
-coverage: $(STAMP)  ## measure which lines and branches the quick and long tests run; see build/coverage/html
+coverage: $(STAMP)  ## measure which lines and branches the quick tests run; PYTEST="-m slow tests/cli" selects others
 	@rm -rf build/coverage && mkdir -p build/coverage
-	-@$(BIN)/coverage run -m pytest -n $(JOBS) $(BY_FILE) --time-limit 1800 -m "not (scenarios or extra or soak)" $(PYTEST)
+	-@$(BIN)/coverage run -m pytest -n $(JOBS) $(BY_FILE) --time-limit 1800 -m "not (slow or scenarios or soak)" $(PYTEST)
 	@$(BIN)/coverage combine --quiet
 	@$(BIN)/coverage html --quiet --directory build/coverage/html
 	@$(BIN)/coverage report --skip-covered --sort=-miss

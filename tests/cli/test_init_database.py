@@ -319,7 +319,7 @@ def test_bad_input_leaves_nothing_and_shows_no_secret(
     assert sorted(tmp_path.rglob("*")) == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, tmp_path: Path) -> None:
     answers = [
         ("Password of app: ", "mistyped"),

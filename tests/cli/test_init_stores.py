@@ -98,7 +98,7 @@ def rclone() -> Iterator[store_servers.Server]:
         yield server
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_a_store_that_overwrites_does_not_pass(rclone: store_servers.Server, run: Init, monkeypatch) -> None:
     _keys(monkeypatch, "S1", "key", "secret")
     result = run(f"s3://crm-dr?endpoint={rclone.config.endpoint}", *URLS[1:])

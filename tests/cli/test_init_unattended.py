@@ -132,7 +132,7 @@ def test_nothing_is_restarted_beside_a_spool_or_while_the_guard_confirms(tmp_pat
     assert apply._may_interrupt(settings, {Role.PROTECT})
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_an_own_ntfy_server_that_is_given_as_a_webhook_becomes_the_phone(tmp_path: Path) -> None:
     with ntfy(tmp_path) as server:
         done = init(tmp_path / "dr", "--alert-webhook", f"http://{server}/open")

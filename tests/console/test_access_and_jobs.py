@@ -15,7 +15,7 @@ from tests.support.processes import has_ended
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -29,7 +29,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.postgres.server.process import Server
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 ACTION = "recover-application"
 SETTINGS = """
 [[files]]
@@ -132,7 +132,6 @@ async def test_a_console_on_another_machine_recovers_the_application() -> None:
         assert (await asyncio.to_thread(ada.post, "/api/v1/accounts", {"name": "The next one"})).status == 201
 
 
-@pytest.mark.extra
 async def test_production_goes_where_the_operator_says_but_never_into_threefolds_folder() -> None:
     async with site() as here:
         await here.protect()
@@ -163,7 +162,6 @@ async def test_production_goes_where_the_operator_says_but_never_into_threefolds
         assert await Cluster(server, outside).sql("SELECT pg_is_in_recovery()") == [(False,)]  # without the console
 
 
-@pytest.mark.extra
 async def test_an_interrupted_recovery_continues_and_keeps_a_database_in_use() -> None:
     async with _protected_crm() as (here, config):
         await here.primary.sql("CREATE TABLE orders AS SELECT generate_series(1, 500000) AS id")

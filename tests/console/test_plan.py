@@ -18,7 +18,7 @@ from tests.support.sites.offsite_plan import MEMBER, Pages, calls_section, crm_s
 from tests.support.sites.protect_process import Site, site, until
 from threefold.operations.offsite_plan.stored_plan import StoredPlan
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 _NO_DRILL = "No drill has passed yet."
 
 
@@ -72,7 +72,6 @@ async def test_an_operator_leads_an_incident_without_the_database_and_a_viewer_o
             assert (await running.get("/plan/incidents/unknown")).status == 404
 
 
-@pytest.mark.extra
 async def test_with_plan_it_mirrors_and_answers_a_link_that_opens_only_the_plan() -> None:
     address = ("127.0.0.1", free_port())
     async with site() as here:

@@ -8,7 +8,7 @@ from tests.support.console import console
 from tests.support.sites.lost_site import sheet_commands
 from tests.support.sites.protect_process import site
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 async def test_a_viewer_downloads_the_sheet_that_the_command_writes() -> None:

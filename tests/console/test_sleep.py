@@ -65,7 +65,7 @@ async def test_it_waits_for_the_end_of_its_work(tmp_path: Path, work: str) -> No
 
 
 @pytest.mark.usefixtures("quick_passphrases")
-@pytest.mark.parametrize("is_visited", [False, pytest.param(True, marks=pytest.mark.extra)])
+@pytest.mark.parametrize("is_visited", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_it_sleeps_with_its_port_lock_and_watchdog(tmp_path: Path, is_visited: bool) -> None:
     home = (await asyncio.to_thread(create_home, tmp_path / "crm", ports=random_ports())).folder
     config, folder, log = home / "threefold.toml", home / "console", tmp_path / "log"

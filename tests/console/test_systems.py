@@ -30,7 +30,7 @@ from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.stores.store import list_keys
 from threefold.storage.vault.page_damage import DamagedFile
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager
@@ -207,7 +207,6 @@ async def test_the_passphrase_is_derived_again_only_for_a_rotated_key(monkeypatc
                 await until(knows_the_key, "new key")
 
 
-@pytest.mark.extra
 async def test_a_replaced_store_is_followed() -> None:
     async with site() as here, _system(here) as system:
         protecting = await here.protect()
@@ -223,7 +222,6 @@ async def test_a_replaced_store_is_followed() -> None:
             assert list(parts.stores) == ["S1", "S2", "S4"]
 
 
-@pytest.mark.extra
 async def test_a_fail_over_is_followed() -> None:
     async with two_sites() as sites, _system(sites.here) as system:
         await sites.ready(process=await sites.agent())

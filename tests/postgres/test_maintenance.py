@@ -110,7 +110,7 @@ async def test_the_guard_sees_a_waiting_commit_that_has_locked_its_database() ->
         await creation
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["REINDEX TABLE pg_class", "VACUUM FULL pg_rewrite"])
 async def test_a_waiting_commit_that_has_locked_a_catalog_keeps_nobody_from_confirming_it(statement: str) -> None:
     async with _shop() as (server, dsn), asyncio.TaskGroup() as tasks:
@@ -126,7 +126,7 @@ async def test_a_waiting_commit_that_has_locked_a_catalog_keeps_nobody_from_conf
             await stand_in.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("catalog", "lock_timeout"), [("pg_class", "0"), ("pg_proc", "0"), ("pg_proc", "200ms")])
 async def test_a_session_passes_two_databases_with_locked_catalogs(catalog: str, lock_timeout: str) -> None:
     async with _shop() as (server, dsn):

@@ -14,7 +14,7 @@ import zstandard
 from hypothesis import given
 
 from tests.support.damaged_input import SEEDS, damaged, outcome
-from tests.support.postgres.cluster import BOTH_IN_TURN, binaries, cluster
+from tests.support.postgres.cluster import BOTH, binaries, cluster
 from tests.support.postgres.heap_work import WORK
 from tests.support.postgres.wal_log import KEEP_WAL, begin_log, wal_log
 from tests.support.postgres.wal_pages import BASE, MB, PAGE, Log
@@ -50,7 +50,7 @@ class Written:
         printer.text(f"PostgreSQL {self.major}")
 
 
-@pytest.fixture(scope="module", params=BOTH_IN_TURN)
+@pytest.fixture(scope="module", params=BOTH)
 def written(request: pytest.FixtureRequest) -> Written:
     return asyncio.run(_write(request.param))
 

@@ -40,7 +40,7 @@ def test_no_programs_are_searched_for_an_unknown_version() -> None:
         find_binaries(19)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_commands_refuse_a_server_and_a_snapshot_of_version_19() -> None:
     async def refused(*arguments, **more) -> None:
         error = await here.refused(*arguments, **more)

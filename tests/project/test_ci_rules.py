@@ -15,7 +15,7 @@ from tests.support.invariant import InvariantViolation
 from tests.support.time_limit import TimeLimitExceeded
 from tests.support.waiting import Failed, TimedOut, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 PLUGINS = "-p xdist -p tests.support.selection -p tests.support.ci_rules"
 MAKEFILE = f"JOBS ?= 0\ntest:\n\t@{sys.executable} -m pytest -q {PLUGINS} -n $(JOBS) $(PYTEST)\n"

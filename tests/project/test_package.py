@@ -28,7 +28,7 @@ def test_dpkg_sorts_versions_as_their_commits() -> None:
         subprocess.run(["dpkg", "--compare-versions", older, "lt", newer], check=True)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_a_download_with_another_checksum_stops_the_build(tmp_path: Path, monkeypatch) -> None:
     entry = json.loads(stages.PYTHON_LOCK.read_text())[0] | {"sha256": "0" * 64}
     (tmp_path / "lock").write_text(json.dumps([entry]))

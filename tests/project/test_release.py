@@ -62,7 +62,7 @@ def test_this_build_is_newer_than_each_earlier_release(released: str) -> None:
         assert not is_newer(released, ours)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_packages_have_all_files_and_one_version_also_without_a_compiler(tmp_path: Path, monkeypatch) -> None:
     (tmp_path / "mypyc.py").write_text("raise SystemExit(1)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
@@ -74,13 +74,13 @@ def test_the_packages_have_all_files_and_one_version_also_without_a_compiler(tmp
     assert {"LICENSE", "SECURITY.md", "requirements.lock", "tests"} <= names
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_make_release(tmp_path: Path) -> None:
     release(tmp_path)
     assert sorted(path.suffix for path in tmp_path.iterdir()) == [".gz", ".whl"]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_pip_upgrades_from_a_git_url(home: Path) -> None:
     """A new repository, because pip's partial clone of a shallow one can start thousands of git processes."""
     if subprocess.run([*GIT, "cat-file", "-e", RELEASED], cwd=ROOT, check=False).returncode:

@@ -29,9 +29,11 @@ from tools.suite.record import Record, read_durations
 from tests.support import ROOT
 
 NAMES = st.builds("tests/test_{}.py::test_it[{}]".format, st.integers(0, 5), st.integers(0, 20))
-MARKS = st.sets(st.sampled_from(["long", "scenarios", "extra", "podman", "soak"]))
+MARKS = st.sets(st.sampled_from(["slow", "scenarios", "podman", "soak"]))
 EXTRAS = [f"tests/test_b.py::test_extra[{number}]" for number in range(10)]
-TESTS = {"tests/test_a.py::test_quick": [], "tests/test_a.py::test_long": ["long"]} | dict.fromkeys(EXTRAS, ("extra",))
+TESTS = {"tests/test_a.py::test_quick": [], "tests/test_a.py::test_long": ["slow", "invariant"]} | dict.fromkeys(
+    EXTRAS, ("slow",)
+)
 DURATIONS = dict.fromkeys(TESTS, 60.0)
 
 
@@ -40,11 +42,11 @@ def test_each_test_but_the_further_seeds_is_in_exactly_one_part(tests) -> None:
     marks = {name: its for name, (its, _) in tests.items()}
     parts = divide(marks, {name: seconds for name, (_, seconds) in tests.items()})
     assert sorted(test for part in parts for test in part.tests) == sorted(n for n in marks if "soak" not in marks[n])
-    assert all(("extra" in marks[test]) == part.kind.extra for part in parts for test in part.tests)
+    assert all(bool({"slow", "scenarios"} & marks[test]) == part.kind.extra for part in parts for test in part.tests)
 
 
 def test_the_extra_parts_are_short_and_each_has_its_turn() -> None:
-    marks = {f"tests/test_{number:03}.py::test_it": ["extra"] for number in range(200)}
+    marks = {f"tests/test_{number:03}.py::test_it": ["slow"] for number in range(200)}
     parts = divide(marks, dict.fromkeys(marks, PART_S * EXTRA.workers / 45))
     assert [len(part.tests) for part in parts] == pytest.approx([40] * 5, abs=1)
     assert {turn_of(parts, turns) for turns in range(5)} == set(parts)
@@ -71,7 +73,7 @@ def test_make_test_keeps_the_whole_files_with_the_quickest_tests_and_the_new_one
 
 
 def test_a_function_whose_cases_are_all_further_seeds_is_found() -> None:
-    marks = {"a.py::test_some[1]": [], "a.py::test_some[2]": ["soak"], "a.py::test_none[1]": ["soak", "long"]}
+    marks = {"a.py::test_some[1]": [], "a.py::test_some[2]": ["soak"], "a.py::test_none[1]": ["soak", "slow"]}
     assert only_in_soak(marks) == ["a.py::test_none"]
 
 

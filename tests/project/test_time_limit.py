@@ -68,7 +68,7 @@ def test_after():
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_hanging_tests_fail_with_the_place_where_they_wait(tmp_path: Path) -> None:
     (tmp_path / "test_hanging.py").write_text(HANGING)
     plugins = ("-p", "tests.support.time_limit", "-p", "pytest_asyncio.plugin", "-o", "asyncio_mode=auto")

@@ -29,7 +29,7 @@ def _jobs_for(event: str, ref_type: str = "branch") -> set[str]:
     return running
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_workflows_pass_actionlint() -> None:
     command = [conda.installed(conda.ACTIONLINT) / "actionlint", *WORKFLOWS]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)

@@ -38,7 +38,7 @@ def _install(place: Path, roles: str, user: str) -> list[str]:
     return [each["unit"] for each in result["units"]]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="running units needs root")
 async def test_the_agent_of_another_user_stores_private_files(place: Path) -> None:
     async with cluster(18) as primary:

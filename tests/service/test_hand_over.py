@@ -22,7 +22,7 @@ from threefold.service.system_services import system_services
 from threefold.service.system_settings import read_folder
 from threefold.service.units import Runtime
 
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 
 
 class Units:

@@ -104,7 +104,7 @@ async def _check_main_job(admin: Administrator, here: Site) -> None:
     assert "[('after the snapshot',)]" in output
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["wheel", "git"])
 async def test_an_installation_outside_the_checkout_works(kind: str) -> None:
     with clean_root() as root, ExitStack() as stack:

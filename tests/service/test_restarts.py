@@ -152,7 +152,7 @@ class Faults:
             assert [place for place, text in places.items() if secret in text] == [], name
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_services_return_after_each_fault() -> None:
     async with service_host() as host:
         faults = Faults(host)
@@ -166,7 +166,7 @@ async def test_services_return_after_each_fault() -> None:
         faults.check_secrets()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_jobs_and_the_shared_service_with_its_watchdog() -> None:
     async with service_host() as host:
         faults = Faults(host)
@@ -190,7 +190,7 @@ async def test_jobs_and_the_shared_service_with_its_watchdog() -> None:
         assert "Fatal Python error: Aborted" in protect.log
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", ["protect@crm", "protect-all"])
 async def test_the_service_of_the_leader_bounds_the_log_without_a_timer(unit: str) -> None:
     """The units are written before the setting. The second case has one process for all systems."""

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, PASSWORD, SUPERUSER, cluster
+from tests.support.postgres.cluster import BOTH, PASSWORD, SUPERUSER, cluster
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
@@ -21,7 +21,7 @@ def _administrator(login: str = SUPERUSER, password: str | None = PASSWORD) -> t
     return administrator, notes
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_the_role_is_created_and_admitted_while_commits_wait(major: int) -> None:
     async with cluster(major) as server:
         rules = server.server.data_dir / "pg_hba.conf"
@@ -67,7 +67,7 @@ async def test_the_role_is_created_and_admitted_while_commits_wait(major: int) -
         await commit
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_the_slots_are_limited_once_and_leaving_drops_only_what_is_ours(major: int) -> None:
     async with cluster(major) as server:
         rules = server.server.data_dir / "pg_hba.conf"

@@ -125,7 +125,7 @@ def test_a_store_without_its_data_is_not_restarted(tmp_path: Path) -> None:
     assert not home.storage("S3").exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_no_restart_is_announced_for_a_store_that_ends_during_the_shutdown(tmp_path: Path, monkeypatch) -> None:
     created = await asyncio.to_thread(create_home, tmp_path / "crm", ports=random_ports())
     stack = Stack(Home.at(created.folder), SystemClock(), lambda *_: None)

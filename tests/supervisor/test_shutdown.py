@@ -98,7 +98,7 @@ def test_servers_are_stopped_in_order_even_if_one_is_suspended(
     assert stop(folder) == []
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("is_valid", [True, False])
 def test_down_stops_the_copies_of_the_console(
     folder: Path, started: list[subprocess.Popen[str]], is_valid: bool

@@ -122,7 +122,7 @@ async def test_the_time_in_which_up_is_suspended_does_not_count(
         assert warnings == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_passphrases")
 async def test_a_frozen_storage_server_is_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "TIMEOUT_S", 3.0)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 TOO_LATE = "no time is left for this test"
-_MARKS = ("long", "scenarios", "extra", "podman", "soak")  # they decide the part of a test
+_MARKS = ("slow", "scenarios", "podman", "soak")  # they decide the part of a test
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

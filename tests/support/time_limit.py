@@ -34,7 +34,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=float,
         default=600.0,
         metavar="SECONDS",
-        help=f"for each phase of a test (default: 600; 0: none); {_SLOW_FACTOR} times that for extra and soak tests",
+        help=f"for each phase of a test (default: 600; 0: none); {_SLOW_FACTOR} times that for slow tests",
     )
 
 
@@ -63,7 +63,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 def _limited(item: pytest.Item) -> Iterator[None]:
     """At the limit, a coroutine is cancelled, so that it cleans up. What still runs is interrupted again and again."""
-    slow = item.get_closest_marker("extra") or item.get_closest_marker("soak")
+    slow = any(map(item.get_closest_marker, ("slow", "scenarios", "soak")))
     limit_s = item.config.getoption("time_limit") * (_SLOW_FACTOR if slow else 1)
     reports: list[str] = []
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
+from tests.project.invariants.deliberate_faults import FAULTS
 from tools.suite import checkout, runs
 from tools.suite.parts import count_turns, divide, only_in_soak
 from tools.suite.record import Record, read_durations, rounded, write_durations
@@ -31,6 +32,8 @@ def _arguments() -> argparse.Namespace:
 def _suite() -> runs.Suite:
     print("collecting the tests (up to a minute)", flush=True)
     marks, durations = checkout.collect(), read_durations(DURATIONS)
+    for fault in FAULTS:
+        marks[fault.test].append("invariant")
     if never := only_in_soak(marks):
         sys.exit("\n".join(["error: only `make soak` runs these functions:", *never, "hint: leave one case unmarked"]))
     record = Record(checkout.ROOT / "build/passed", checkout.state_of_code())

@@ -89,8 +89,7 @@ def run_tests(kind: Kind, lines: Sequence[str], record: Path, *options: str, wit
     with NamedTemporaryFile("w") as file:
         file.write("".join(f"{line}\n" for line in lines))
         file.flush()
-        marks = ["-m", "extra"] if kind.extra else []
-        command = [".ci/tests", kind.target, *marks, f"--only={file.name}", f"--record={record.relative_to(ROOT)}"]
+        command = [".ci/tests", kind.target, f"--only={file.name}", f"--record={record.relative_to(ROOT)}"]
         try:
             return _succeeds([*command, *options], within_s)
         except TimeoutError:

@@ -28,8 +28,8 @@ class Kind:
     extra: bool = False
 
 
-QUICK, LONG, SCENARIOS = Kind("test", 4), Kind("test-long", 3), Kind("scenarios", 2)
-EXTRA = Kind("test-extra", 3, extra=True)
+QUICK, LONG = Kind("test", 4), Kind("test-slow", 3)
+EXTRA = Kind("test-slow", 3, extra=True)
 EXTRA_SCENARIOS = Kind("scenarios", 1, extra=True)  # the switches run one at a time
 CONTAINERS = Kind("containers", 2, extra=True)
 
@@ -58,19 +58,19 @@ def only_in_soak(marks: Mapping[str, Collection[str]]) -> list[str]:
 
 def _kind(marks: Collection[str]) -> Kind:
     if "scenarios" in marks:
-        return EXTRA_SCENARIOS if "extra" in marks else SCENARIOS
-    if "extra" in marks:
+        return EXTRA_SCENARIOS
+    if "slow" in marks and "invariant" not in marks:
         return CONTAINERS if "podman" in marks else EXTRA
-    return LONG if "long" in marks else QUICK
+    return LONG if "slow" in marks else QUICK
 
 
 def divide(marks: Mapping[str, Collection[str]], durations: Durations) -> list[Part]:
-    """Returns the three parts of every CI run, and then the extra ones. ``marks`` has all tests with their marks."""
+    """Returns the two parts of every CI run, and then the extra ones. ``marks`` has all tests with their marks."""
     tests: dict[Kind, list[str]] = defaultdict(list)
     for test in sorted(marks, key=lambda test: test.partition("::")[0]):  # a file's tests keep their order
         if "soak" not in marks[test]:
             tests[_kind(marks[test])].append(test)
-    groups = [(kind, tests[kind]) for kind in (QUICK, LONG, SCENARIOS)]
+    groups = [(kind, tests[kind]) for kind in (QUICK, LONG)]
     for kind in (EXTRA, EXTRA_SCENARIOS, CONTAINERS):
         groups += [(kind, piece) for piece in _cut(tests[kind], durations, PART_S * kind.workers)]
     filled = [(kind, group) for kind, group in groups if group]

@@ -52,7 +52,7 @@ async def _on_terminal(here: Site, into: Path, typed: bytes | None) -> tuple[int
         os.close(theirs)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_person_chooses_between_histories_that_prune_has_kept() -> None:
     async with diverged() as (here, _):
         here.configure(more=FILES + _KEEP_NOTHING)
@@ -78,7 +78,7 @@ async def test_a_person_chooses_between_histories_that_prune_has_kept() -> None:
         assert await _file_of(here, "again") == "noon"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_question_targets_and_decisions() -> None:
     async with diverged() as (here, morning):
         into = here.home / "asked"

@@ -18,7 +18,7 @@ from tests.support.sites.upgrading import Build, earlier_build
 from tests.support.waiting import until
 from threefold.storage.stores.store import list_keys
 
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 _SIZE = "SELECT size FROM shop.attachments"
 
 

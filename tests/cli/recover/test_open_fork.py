@@ -52,8 +52,8 @@ async def _clone_leads(shutdown: str, *, idle: bool = False) -> AsyncIterator[tu
         yield here, clone
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("shutdown", ["fast", pytest.param("immediate", marks=pytest.mark.extra)])
+@pytest.mark.slow
+@pytest.mark.parametrize("shutdown", ["fast", "immediate"])
 async def test_recover_asks_and_prune_keeps_the_state_before_the_clone(shutdown: str) -> None:
     async with _clone_leads(shutdown) as (here, clone):
         error = await here.refused("recover", "--into", here.home / "asked")
@@ -74,7 +74,7 @@ async def test_recover_asks_and_prune_keeps_the_state_before_the_clone(shutdown:
         assert await _open_fork(here) is None
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_decides() -> None:
     async with _clone_leads("fast", idle=True) as (here, clone):
         spare = another_machine(here)
@@ -92,7 +92,7 @@ async def test_the_protected_history_can_be_recovered_and_detaching_the_copy_dec
         await clone.done("recover", "--into", clone.home / "decided", "--isolated")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_take_over_by_the_protected_server_decides() -> None:
     async with _clone_leads("fast") as (here, clone):
         status = await asyncio.to_thread(threefold, "status", "--config", str(clone.config), **clone.environment())
@@ -101,7 +101,7 @@ async def test_a_take_over_by_the_protected_server_decides() -> None:
         assert await _open_fork(here) is None
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_console_asks_and_recovers_the_state_before_the_clone() -> None:
     async with _clone_leads("fast") as (_, clone), console(clone) as running:
         question = await running.get("/actions/recover")

@@ -14,7 +14,7 @@ from threefold.kernel.installation import systemd_runs
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.server.process import Server
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def test_the_output_names_the_start_at_boot_and_a_server_that_admits_no_client() -> None:

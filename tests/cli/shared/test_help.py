@@ -129,7 +129,7 @@ def _assert_no_work_is_imported(done: subprocess.CompletedProcess[str]) -> None:
 
 
 def test_no_help_imports_work(everything: Any) -> None:
-    """The time of the help follows from what it imports; bench/help_time.py measures it."""
+    """The time of the help follows from what it imports; bench/start.py measures it."""
     lines = [
         "--version",
         "-h recover",

@@ -11,7 +11,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up.production import ProductionCheck
 from threefold.setup.home import Home
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 async def _choices(here: Site) -> list[tuple]:

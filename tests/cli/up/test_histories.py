@@ -35,7 +35,7 @@ def _running(*arguments: str) -> Iterator[None]:
         up.communicate(timeout=HANG_S)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_up_recovers_the_chosen_history(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home, image = Home.at(place / "crm"), place / "image"
@@ -60,7 +60,7 @@ def test_up_recovers_the_chosen_history(place: Path, monkeypatch: pytest.MonkeyP
         assert connection.execute("TABLE notes").fetchall() == [("real",)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_up_continues_the_files_of_a_recovery(place: Path) -> None:
     threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home, uploads = Home.at(place / "crm"), place / "app/uploads"

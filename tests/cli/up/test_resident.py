@@ -88,7 +88,7 @@ async def _up(place: Path, preparation: str = "") -> AsyncIterator[_Up]:
         await until(lambda: is_free(home.folder), "end of the watcher")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_it_restarts_a_server_runs_a_job_and_stays_small_without_the_settings(tmp_path: Path) -> None:
     async with _up(tmp_path, "schedule.due['prune'] = SystemClock().now(); home.config.write_text('[')") as up:
         await up.says("next attempt")

@@ -13,7 +13,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up.production import ProductionCheck
 from threefold.setup.home import Home
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 async def test_a_changed_dsn_leads_to_a_restart(monkeypatch, capsys) -> None:

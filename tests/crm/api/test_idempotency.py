@@ -162,7 +162,7 @@ def _encoded(body: dict[str, Any]) -> bytes:
 
 
 @pytest.mark.parametrize("seed", [1])
-@pytest.mark.long
+@pytest.mark.slow
 async def test_each_change_is_made_once_in_spite_of_failures(seed: int) -> None:
     async with api() as env:
         account = await env.make("accounts", {"name": "Acme"})

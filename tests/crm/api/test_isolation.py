@@ -74,7 +74,7 @@ def _body(operation: dict[str, Any], ids: dict[str, str]) -> Any:
     return {}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_no_operation_returns_the_data_of_another_customer(env: Api) -> None:
     ids = await _records_of_another_customer(env)
     log = "SELECT count(*) FROM crm.log"

@@ -20,9 +20,8 @@ PART = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("role", PART)
-@pytest.mark.extra
 async def test_api_conforms_to_its_document(role: str) -> None:
     async with api() as env:
         ids = await crm_schemathesis.records(env)

@@ -70,7 +70,7 @@ async def files_of(crm: CrmDeployment, person: str, case: str) -> dict[str, Any]
     return {each["name"]: each for each in answer.json()["items"]}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_files_of_an_internal_note_do_not_exist_for_customers(crm: CrmDeployment) -> None:
     case = await report(crm, "Visible", ("mine.png", picture()))
     path = f"/records/queries/{case}/answer"
@@ -179,7 +179,7 @@ async def stored_intakes(crm: CrmDeployment, name: str = "S2") -> set[str]:
     return {each.key for each in page.objects}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_files_taken_without_the_database_are_filed_once_despite_kills(crm: CrmDeployment) -> None:
     case = await report(crm, "Before")
     await crm.lose_primary()
@@ -236,7 +236,7 @@ async def test_files_taken_without_the_database_are_filed_once_despite_kills(crm
     await crm.stores["S1"].ready()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_rejected_message_keeps_its_text_and_files_until_an_erasure(crm: CrmDeployment) -> None:
     case = await report(crm, "Deleted later", ("erased.png", picture((33, 33))), person="other")
     (file,) = (await files_of(crm, "other", case)).values()

@@ -25,7 +25,7 @@ from threefold_crm.demo.judge import LedgerVerdict, judge, read_base, save_base
 from threefold_crm.demo.ledger import read_ledger
 from threefold_crm.sample.generator import Sizes, load
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SMALL = Sizes(accounts=100, contacts=400, products=20, queries=400, requests=300, interactions=800)
 

@@ -27,7 +27,7 @@ from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
 from threefold_crm.sql.server_monitor import ServerStatus, choose_servers, split_conninfo
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

@@ -15,7 +15,7 @@ from tests.support.crm.deployment import CrmDeployment, crm_deployment
 from tests.support.crm.edge_client import Client
 from tests.support.waiting import Polls, next_poll
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 QUERY = {"subject": "The door is stuck", "body": "Since this morning."}
 
@@ -176,7 +176,6 @@ async def test_without_stores_requests_are_refused_for_a_later_retry() -> None:
         assert (await crm.ask("customer", "POST", "/api/v1/queries", QUERY, key=key())).status == 201
 
 
-@pytest.mark.extra
 async def test_read_only_mode_reports_its_reason_and_survives_restarts(crm: CrmDeployment) -> None:
     sent = {"read_only": True, "reason": "counting the stock", "until": "2031-05-06T22:00:00Z"}
     assert (await crm.ask("employee", "PUT", "/api/v1/read-only", sent)).status == 403

@@ -224,7 +224,7 @@ async def test_erasure_needs_an_administrator_and_a_writable_ledger(env: Crm, tm
     assert ledger.read() == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_recovery_to_an_earlier_time_erases_again(tmp_path: Path) -> None:
     async with crm() as env:
         contact, other = await _create_merged_contacts(env)

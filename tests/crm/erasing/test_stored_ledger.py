@@ -31,7 +31,7 @@ from threefold_crm.erasing.erasure_ledger import Entry
 from threefold_crm.wiring.stored_erasures import StoredErasures
 
 __all__ = ["place"]  # a fixture
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 MAIL = "From: Odd Vik <odd@example.com>\nTo: support@example.org\nSubject: Late\nMessage-ID: <1@example.com>\n\nHello\n"
 SETTINGS = """
 [crm]
@@ -147,7 +147,6 @@ async def test_an_erasure_survives_the_loss_of_the_site_and_a_store(place: Path)
         assert str(crm.eva) not in (place / "dr/crm/erasures.jsonl").read_text()
 
 
-@pytest.mark.extra
 async def test_erasures_that_only_the_file_or_the_database_has_are_carried_over() -> None:
     async with company() as (crm, server):
         server.kill()
@@ -159,7 +158,6 @@ async def test_erasures_that_only_the_file_or_the_database_has_are_carried_over(
         assert await crm.stored() == {crm.odd, crm.eva}
 
 
-@pytest.mark.extra
 async def test_a_copy_reads_the_ledger_and_adds_nothing_to_it(place: Path) -> None:
     async with company() as (crm, server), cluster(18) as restored:
         here = crm.here
@@ -182,7 +180,6 @@ async def test_a_copy_reads_the_ledger_and_adds_nothing_to_it(place: Path) -> No
             serving.kill()
 
 
-@pytest.mark.extra
 async def test_the_ledger_outlasts_prune_an_emptied_store_and_a_new_key() -> None:
     async with company() as (crm, _):
         here = crm.here
@@ -203,7 +200,6 @@ async def test_the_ledger_outlasts_prune_an_emptied_store_and_a_new_key() -> Non
         assert await crm.stored() == {crm.odd, crm.eva}
 
 
-@pytest.mark.extra
 async def test_a_crm_whose_settings_lack_a_new_store_uses_the_other_two() -> None:
     async with company() as (crm, server):
         here = crm.here

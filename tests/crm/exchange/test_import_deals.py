@@ -12,7 +12,7 @@ from tests.crm.exchange.test_import_files import send, stored
 from tests.support.crm.api_world import Api, api
 from tests.support.waiting import Polls
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -16,7 +16,7 @@ from tests.support.crm.edge_client import Answer
 from tests.support.crm.import_files import HUBSPOT_CONTACTS, workbook
 from threefold_crm.exchange import column_mapping, csv_reading, file_reading
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 CSV = {"Content-Type": "text/csv"}
 COMPANY = "(SELECT name FROM crm.accounts a WHERE a.id = account_id)"
 SHOWN = {

@@ -60,7 +60,7 @@ async def import_and_undo(env: Api, rows: int) -> None:
     assert undone["undo"]["opt_outs_removed"] == rows // 50
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_memory_does_not_grow_with_the_file() -> None:
     async with api() as env:
         await import_and_undo(env, csv_reading.MAX_ROWS // 10)

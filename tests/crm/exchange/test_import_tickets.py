@@ -16,7 +16,7 @@ from tests.support.crm.api_world import Api, api
 from tests.support.crm.edge_client import Answer
 from tests.support.crm.import_files import workbook
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 FRESHDESK = (
     "Ticket ID,Subject,Status,Priority,Agent,Created time,Resolved time,Full name,Contact ID\n"
     "9101,Leak,Closed,Low,No Agent,2025-03-02 10:00:00,2025-03-03 09:00:00,Hanna Roth,hanna@x.example\n"

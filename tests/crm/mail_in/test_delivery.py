@@ -201,7 +201,7 @@ async def test_a_message_that_the_server_cannot_send_blocks_no_other(desk: Crm, 
     assert await desk.pg.sql("SELECT outcome FROM crm.incoming_mail WHERE reason LIKE '%UID 1.%'") == [("set aside",)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_25_mib_are_filed_and_a_larger_message_blocks_no_other(desk: Crm, imap: ImapServer) -> None:
     box, data = imap.new_mailbox(), random.Random(1).randbytes(parser.MAX_FILES_SIZE)
     fits = message(subject=f"{box.user} fits", files=[("big.zip", "application/zip", data)])
@@ -236,7 +236,7 @@ async def test_a_visible_message_counts_only_after_a_confirmed_commit(desk: Crm)
     assert (await deliver(desk.database, raw)).repeated
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.soak) for each in (2, 3))])
 async def test_two_servers_file_each_message_once_through_kills_and_a_crash_of_the_database(
     desk: Crm, imap: ImapServer, tmp_path: Path, seed: int
@@ -312,7 +312,7 @@ async def test_the_command_tells_open_pages(desk: Crm, tmp_path: Path) -> None:
     assert result["record_id"] in "".join(events)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_command_asks_for_a_retry_unless_the_message_is_saved(desk: Crm, tmp_path: Path) -> None:
     (file := tmp_path / "a.eml").write_bytes(message())
     (broken := tmp_path / "broken.toml").write_text("[crm")
@@ -339,7 +339,7 @@ async def test_the_command_asks_for_a_retry_unless_the_message_is_saved(desk: Cr
     assert (code, result["repeated"]) == (0, False)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_command_does_not_wait_at_a_terminal() -> None:
     ends = pty.openpty()
     result = pipe(stdin=ends[1])

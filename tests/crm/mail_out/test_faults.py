@@ -25,7 +25,7 @@ from threefold.kernel.clock import SystemClock
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 class Senders(ExitStack):

@@ -52,7 +52,7 @@ async def _filled(env: Crm, contacts: int, cases: int) -> Actor:
 
 @pytest.mark.parametrize(
     ("contacts", "cases"),
-    [pytest.param(1_000, 30_000, marks=pytest.mark.long), pytest.param(1_000_000, 150_000, marks=pytest.mark.extra)],
+    [pytest.param(1_000, 30_000, marks=pytest.mark.slow), pytest.param(1_000_000, 150_000, marks=pytest.mark.slow)],
 )
 @pytest.mark.asyncio
 async def test_marks_and_notifications_read_few_pages(contacts: int, cases: int) -> None:

@@ -257,7 +257,7 @@ async def _next_and_previous(client: World, target: str) -> list[str]:
     return found
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_no_page_reads_a_large_part_of_a_long_table(env: Env) -> None:
     expensive: dict[str, list[str]] = {}
     requests = [(env.staff, target) for target in (*_staff_pages(env.records), *_api_lists(env.records))]

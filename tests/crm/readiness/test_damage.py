@@ -39,7 +39,7 @@ from threefold_crm.sample.company import load_company
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 ADMINISTRATOR = Actor(Role.ADMINISTRATOR, user=UUID(int=1), device=UUID(int=2), name="Ada")
 FORM = {"content-type": "application/x-www-form-urlencoded"}

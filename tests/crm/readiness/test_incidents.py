@@ -325,7 +325,7 @@ async def test_customers_find_nothing_of_incidents(env: Crm, pages: World) -> No
                 await portal.ask(method, path)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_pages_and_the_export_work_on_a_standby() -> None:
     incident = uuid4()
     async with pair() as servers, Database(servers.dsn(), SystemClock(), size=2) as database:

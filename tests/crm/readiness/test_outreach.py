@@ -46,7 +46,7 @@ from threefold_crm.records import merge
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -26,7 +26,7 @@ from threefold_crm.readiness.outreach import audience, messages, waves
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 CUSTOMERS = 24
 SENT = """
     INSERT INTO crm.outgoing_mail (id, outreach_id, purpose, to_address, to_name, author, subject, body, link, thread,
@@ -97,7 +97,6 @@ async def test_kills_and_a_fail_over_repeat_only_what_smtp_leaves_open(tmp_path)
         assert await servers.standby.sql("SELECT count(*) FROM crm.incident_entries WHERE kind = 'outreach'") == [(3,)]
 
 
-@pytest.mark.extra
 async def test_no_minute_at_the_mail_server_exceeds_the_limit_after_an_outage(tmp_path) -> None:
     port, arrivals = free_port(), []
     async with crm() as env, outreach_desk(env) as desk:
@@ -112,7 +111,6 @@ async def test_no_minute_at_the_mail_server_exceeds_the_limit_after_an_outage(tm
     assert min(later - earlier for earlier, later in zip(arrivals, arrivals[60:], strict=False)) >= 60
 
 
-@pytest.mark.extra
 async def test_100000_contacts_need_little_memory() -> None:
     """A quadratic plan fails too, because the CRM limits the time of each statement."""
     async with crm() as env, outreach_desk(env) as desk:

@@ -30,7 +30,7 @@ from threefold_crm.readiness.plan.scripts import approved_scripts
 from threefold_crm.sample.company import load_company
 from threefold_crm.sql.database import Database
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -15,7 +15,7 @@ from threefold.kernel.clock import SystemClock
 from threefold_crm.datalog import verification
 from threefold_crm.sql.database import Database
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -22,7 +22,7 @@ from threefold_crm.readiness.outreach import portal
 from threefold_crm.records import merge
 from threefold_crm.request_context import Row
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest_asyncio.fixture

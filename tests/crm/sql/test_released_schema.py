@@ -26,7 +26,7 @@ RELEASED = {
     "900c2b04": (43, 13, "91fd3d2bd1560d5b33b350f5d5ba06fe23e6b452e658b05bc2bac6103aab9e5e"),
     "72964a72": (56, 13, "309b8151ccdb289b730c17a1a79f3655c69f1e710f74785b8a8ad2eba4456741"),
 }
-MAJORS = [18, pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.long])]
+MAJORS = [18, pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.slow])]
 ACCOUNT, CONTACT, QUERY, MESSAGE, FILE, DELETED_FILE = (UUID(int=number) for number in range(101, 107))
 DATA = f"""
     INSERT INTO crm.accounts (id, name) VALUES ('{ACCOUNT}', 'Nordwind');
@@ -164,7 +164,7 @@ async def test_an_opt_out_stays_no_contact_at_all_also_when_its_import_is_undone
         ]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_records_return_from_a_time_before_the_migration() -> None:
     async with records_site() as here:
         dsn = here.site.primary.dsn()

@@ -178,7 +178,7 @@ async def _plan(env: Crm, condition: Condition) -> str:
         return "\n".join(row["QUERY PLAN"] for row in await found.fetchall())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_lists_do_not_scan_a_table(env: Crm) -> None:
     for name, query in _list_queries():
         if name in SMALL:

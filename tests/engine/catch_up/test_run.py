@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.monitoring.receivers import tls_context
 from tests.support.ports import free_port
-from tests.support.postgres.cluster import BOTH_IN_TURN, Cluster, cluster
+from tests.support.postgres.cluster import BOTH, Cluster, cluster
 from tests.support.sites.catch_up import TOKEN, add_replica, begin_catch_up, catch_up, fall_behind, follow_all, promote
 from tests.support.sites.protect_process import VERB, Process, Site, site, until
 from tests.support.waiting import delay
@@ -39,7 +39,7 @@ async def _continues_the_log(here: Site, replica: Cluster, timeline: int = 2) ->
     assert "new part" not in "".join(each.output for each in here.processes)
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_lagging_replica_gets_every_commit_and_the_old_primary_confirms_no_more(major: int) -> None:
     async with site(major, wal_segment_size=MIB) as here:
         old, replica = here.primary, await add_replica(here)
@@ -97,7 +97,7 @@ async def test_waiting_server_serves_a_host_without_keys_while_another_address_h
         assert TOKEN not in waiting.output
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_refusals_leave_the_primary_alone_and_silent_stores_fail() -> None:
     async with site(wal_segment_size=MIB) as here, cluster(18, fresh=True) as other:
         delayed, forked = await add_replica(here, recovery_min_apply_delay="1h"), await add_replica(here)
@@ -141,7 +141,7 @@ async def test_refusals_leave_the_primary_alone_and_silent_stores_fail() -> None
         assert (await catch_up(here, replica))["outcome"] == "caught_up"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("major", [pytest.param(15, marks=pytest.mark.postgres15), 18])
 async def test_replica_on_an_older_timeline_follows_the_log(major: int) -> None:
     async with site(major, wal_segment_size=MIB) as here:
@@ -161,7 +161,7 @@ async def test_replica_on_an_older_timeline_follows_the_log(major: int) -> None:
         await _continues_the_log(here, second, timeline=3)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_replica_ahead_of_the_log_needs_nothing() -> None:
     async with site(wal_segment_size=MIB) as here:
         replica = await add_replica(here)
@@ -176,7 +176,7 @@ async def test_replica_ahead_of_the_log_needs_nothing() -> None:
         await _continues_the_log(here, replica)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_log_that_ends_inside_a_long_record() -> None:
     async with site(wal_segment_size=MIB) as here:
         replica = await add_replica(here)
@@ -198,7 +198,7 @@ async def test_log_that_ends_inside_a_long_record() -> None:
         await _continues_the_log(here, replica)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_killed_catch_ups_leave_the_replica_intact() -> None:
     async with site() as here:
         replica = await add_replica(here)
@@ -221,7 +221,7 @@ async def test_killed_catch_ups_leave_the_replica_intact() -> None:
         await _continues_the_log(here, replica)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_up_answers_a_catch_up_while_no_server_is_writable() -> None:
     async with site(wal_segment_size=MIB) as here:
         replica, port = await add_replica(here), free_port()
@@ -239,7 +239,7 @@ async def test_up_answers_a_catch_up_while_no_server_is_writable() -> None:
             await up.ended()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_stale_record_after_the_fork_in_the_older_file_is_no_other_history() -> None:
     async with site(wal_segment_size=MIB) as here:
         first, second = await add_replica(here), await add_replica(here, wal_retrieve_retry_interval="1s")

@@ -18,7 +18,7 @@ async def _repeat(dsn: str, statement: str, times: int) -> None:
         await connection.execute("SELECT pg_stat_force_next_flush()")
 
 
-@pytest.mark.parametrize("major", [pytest.param(15, marks=pytest.mark.long), 18])
+@pytest.mark.parametrize("major", [pytest.param(15, marks=pytest.mark.slow), 18])
 async def test_neither_reads_nor_rows_count_as_commits(major: int) -> None:
     async with cluster(major, settings={"autovacuum": "off"}) as primary:
         await primary.sql(f"CREATE ROLE plain LOGIN PASSWORD '{PASSWORD}'; CREATE TABLE t (n int)")

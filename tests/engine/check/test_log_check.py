@@ -15,7 +15,7 @@ async def _check(here: Site, switch: int = 0) -> LogCheck:
         return await check_log(parts.stores, parts.keyring, parts.clock, primary, parts.membership, switch=switch)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_catch_up_is_seen_until_a_promotion_without_one() -> None:
     async with site(wal_segment_size=2**20) as here:
         replica = await add_replica(here)

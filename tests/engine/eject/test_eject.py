@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, PASSWORD, SUPERUSER, folder
+from tests.support.postgres.cluster import BOTH, PASSWORD, SUPERUSER, folder
 from tests.support.sites.protect_process import Site, commit_clients, site, until
 from tests.support.sites.recovery import COUNT, fill_table, new_tablespace
 from threefold.engine.eject.run import STATE
@@ -41,8 +41,8 @@ async def _promoted(port: int) -> bool:
     return await _query(port, "SELECT pg_is_in_recovery()") == [(False,)]
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
-@pytest.mark.long
+@pytest.mark.parametrize("major", BOTH)
+@pytest.mark.slow
 async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
     home = folder("tf-eject-")
     ejected = home / 'Ada\'s 100% "plain" copy'

@@ -154,9 +154,8 @@ def test_half_of_the_timeouts_would_cause_a_failover() -> None:
     assert lost == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("what", "within"), [("process", 3.0), ("site", 10.0)])
-@pytest.mark.extra
 def test_real_failure_is_detected_in_time(what: str, within: float) -> None:
     """Counts only the time in which the monitor runs. At least 99 of 100 are in time, and all are detected."""
     named_in_time, given_up, seeds = 0, 0, 100

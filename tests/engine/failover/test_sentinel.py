@@ -38,7 +38,7 @@ from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 TIMEOUTS = FailoverTimeouts(site_gone_s=4)
 

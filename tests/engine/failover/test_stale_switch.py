@@ -22,7 +22,7 @@ NAMES = ("S1", "S2", "S3")
 TIMEOUT_S = 1.2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_switch_of_a_dead_agent_is_abandoned_when_the_primary_returns() -> None:
     """The DRaaS server waits for the switch. Without the `overdue` setting, an operator would have to abandon it."""
     async with two_sites(policy="automatic", more='process_gone = "1s"\noverdue = "4s"') as sites:

@@ -184,7 +184,7 @@ class Actor:
             self._ask, self._send = None, self._answers
 
 
-@pytest.mark.parametrize("block", sampled(range(8), quick=1, long=1))
+@pytest.mark.parametrize("block", sampled(range(8), quick=1, slow=1))
 def test_one_of_several_proposers_wins_and_all_readers_agree(block: int) -> None:
     for seed in range(block * 150, block * 150 + 150):
         _race(seed)

@@ -37,7 +37,7 @@ async def test_warm_standby_takes_over_without_loss() -> None:
             assert f"port={await records.value('SHOW port')}" not in parts.settings.system.dsn  # it follows the switch
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_agent_and_draas_server_read_the_log_before_the_decision() -> None:
     async with two_sites(policy="automatic", more='process_gone = "4s"') as sites:
         await sites.agent()
@@ -55,7 +55,7 @@ async def test_agent_and_draas_server_read_the_log_before_the_decision() -> None
         assert newest["leading"]["cached_entries"] <= newest["fencing the log"]["cached_entries"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_planned_failover_and_failback() -> None:
     """In both directions the source is stopped cleanly and becomes the other site's standby without a restore."""
     async with two_sites() as sites:
@@ -81,7 +81,7 @@ async def test_planned_failover_and_failback() -> None:
         assert [switch.target for switch in switches] == [AWAY, HOME]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_third_site_recovers_from_the_stores_when_the_second_fails() -> None:
     """The second site fails before it has a standby. The third site's settings name only the first site and itself."""
     async with two_sites() as sites:
@@ -107,7 +107,7 @@ async def test_third_site_recovers_from_the_stores_when_the_second_fails() -> No
         assert [switch.source for switch in await sites.switches()] == [HOME, AWAY]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_automatic_failover_and_rebuild_of_the_old_primary() -> None:
     """The old primary returns, confirms no commits, is rebuilt as a standby, and becomes active again by a failback."""
     async with two_sites(policy="automatic", more='process_gone = "1s"') as sites:

@@ -7,7 +7,7 @@ import pytest
 from tests.support.sites.protect_process import Process, commit_clients
 from tests.support.sites.two_sites import AWAY, DIES, TwoSites, steps_of, two_sites
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 # "before:serving" is between the promotion and its record in the journal. The promotion cannot be undone.
 POINTS = (

@@ -51,7 +51,7 @@ async def waits_for(sites: TwoSites, site: str) -> str:
     return str((await sites.cluster(site).sql("SHOW synchronous_standby_names"))[0][0])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_every_confirmed_file_survives_a_failover_and_a_failback() -> None:
     async with application() as (sites, home, old_agent):
         here, uploads, away = sites.here, Uploads(), sites.copies(AWAY) / "uploads"
@@ -112,7 +112,7 @@ async def test_every_confirmed_file_survives_a_failover_and_a_failback() -> None
         await until(lambda: all((away / path).exists() for path in uploads.confirmed), "the copy of the last uploads")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [True, False])
 async def test_a_cold_site_restores_the_files_and_leaves_their_agent_running(strict: bool) -> None:
     async with application(strict=strict) as (sites, home, old_agent):
@@ -131,7 +131,7 @@ async def test_a_cold_site_restores_the_files_and_leaves_their_agent_running(str
         await uploads.check(sites.cluster(AWAY), away)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("survives", [True, False])
 async def test_commits_wait_for_an_agent_that_stays_only_if_it_has_survived(survives: bool) -> None:
     async with application('on_failover = "stay"') as (sites, _, agent):
@@ -146,7 +146,7 @@ async def test_commits_wait_for_an_agent_that_stays_only_if_it_has_survived(surv
         await sites.writes()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_switch_waits_for_a_blocked_copy_unless_it_leaves_the_files_out() -> None:
     async with application() as (sites, _, _):
         here, foreign = sites.here, sites.copies(AWAY) / "uploads" / "foreign"
@@ -164,7 +164,7 @@ async def test_a_switch_waits_for_a_blocked_copy_unless_it_leaves_the_files_out(
         await sites.writes()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_planned_switch_takes_the_last_changes_of_a_scanned_set() -> None:
     async with application('wait = false\nscan = "1h"') as (sites, home, _):
         sites.here.run("standby", "--site", HOME, log="agent-home")
@@ -176,7 +176,7 @@ async def test_a_planned_switch_takes_the_last_changes_of_a_scanned_set() -> Non
         assert (home / "late").exists()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_planned_switch_is_abandoned_if_the_source_may_have_newer_files() -> None:
     async with application() as (sites, _, agent):
         sites.here.run("standby", "--site", HOME, log="agent-home")
@@ -189,7 +189,7 @@ async def test_a_planned_switch_is_abandoned_if_the_source_may_have_newer_files(
         await sites.ready(AWAY)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_switch_without_the_files_ends_the_agents_of_an_interrupted_one() -> None:
     """Such an agent would record every file that the copy lacks as deleted."""
     async with application() as (sites, _, _):
@@ -209,7 +209,7 @@ async def test_a_switch_without_the_files_ends_the_agents_of_an_interrupted_one(
         assert not is_locked(lock)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_planned_switch_without_the_files_leaves_them_to_the_application() -> None:
     async with application() as (sites, _, _):
 

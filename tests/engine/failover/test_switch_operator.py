@@ -15,7 +15,7 @@ from tests.support.sites.two_sites import AWAY, DIES, HOME, THIRD, TwoSites, ste
 from tests.support.waiting import HANG_S, Polls
 from threefold.assembly.bootstrap.failover import lock_data_dir
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def test_failover_command_refuses_unsafe_requests_without_changes() -> None:
@@ -74,7 +74,6 @@ async def test_confirm_policy_asks_the_operator_and_shows_the_evidence() -> None
         assert "not a standby of Threefold" in refused["error"]
 
 
-@pytest.mark.extra
 async def test_source_site_serves_again_after_an_abandoned_planned_switch() -> None:
     """The target's agent is killed after the source has stopped."""
     async with two_sites() as sites:
@@ -121,7 +120,6 @@ async def test_strict_setting_decides_whether_the_new_site_accepts_writes_before
         assert await cluster.sql("SHOW synchronous_standby_names") == [(SYNC,)]
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("with_draas_server", [True, False])
 async def test_a_site_that_was_lost_a_moment_ago_does_not_look_healthy(with_draas_server: bool) -> None:
     """The last beacon is recent and says "streaming", and there is no agent to give a verdict."""
@@ -134,7 +132,6 @@ async def test_a_site_that_was_lost_a_moment_ago_does_not_look_healthy(with_draa
         assert (await sites.here.done("failover", "--here", "--until", "serving"))["active"] == AWAY
 
 
-@pytest.mark.extra
 async def test_a_switch_without_an_agent_does_not_stop_the_active_site_silently() -> None:
     async with two_sites() as sites:
         here, folder, command = sites.here, sites.folders[AWAY], ["failover", "--here", "--planned"]
@@ -177,7 +174,6 @@ def _other_machine(sites: TwoSites) -> Path:
     return path
 
 
-@pytest.mark.extra
 async def test_another_cluster_at_the_path_of_a_promoted_copy_is_not_started() -> None:
     async with two_sites(strict=False) as sites:
         here = sites.here
@@ -204,7 +200,6 @@ async def test_another_cluster_at_the_path_of_a_promoted_copy_is_not_started() -
         await sites.writes()
 
 
-@pytest.mark.extra
 async def test_only_one_of_two_machines_that_complete_a_copy_promotes_it() -> None:
     async with two_sites(strict=False) as sites:
         here, command = sites.here, ["failover", "--yes", "--here", "--until", "serving"]

@@ -14,7 +14,7 @@ from threefold.assembly.bootstrap.files import set_stores
 from threefold.engine.health.files_beacon import find_agent
 from threefold.storage.files import object_keys
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 BOTH = "FIRST 2 (threefold, threefold_files)"
 AGENT = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND {} >= %s::pg_lsn"
 

@@ -13,8 +13,7 @@ from threefold.engine.health.files_beacon import find_agent
 from threefold.storage.stores.store import list_keys
 
 pytestmark = [
-    pytest.mark.long,
-    pytest.mark.extra,
+    pytest.mark.slow,
     pytest.mark.skipif(bool(missing_requirement()), reason=missing_requirement()),
 ]
 SIZE = 6_000_000

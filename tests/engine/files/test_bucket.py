@@ -91,7 +91,7 @@ def scan(source: Bucket) -> dict[str, bytes | str | None]:
     "server",
     [
         store_servers.own,
-        *(pytest.param(each, marks=pytest.mark.extra) for each in (store_servers.azurite, seaweedfs)),
+        *(pytest.param(each, marks=pytest.mark.slow) for each in (store_servers.azurite, seaweedfs)),
     ],
     indirect=True,
 )

@@ -14,7 +14,7 @@ from tests.support.waiting import until
 from threefold.assembly.bootstrap.files import set_stores
 from threefold.kernel.errors import NotFound
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 _SET = """
 [[files]]

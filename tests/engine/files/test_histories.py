@@ -315,12 +315,12 @@ def short_pauses(monkeypatch):
     monkeypatch.setattr("threefold.storage.vault.uploads.Uploads.finish", lambda self: self.settle())
 
 
-@pytest.mark.parametrize("seed", sampled(range(500), quick=2, long=7))
+@pytest.mark.parametrize("seed", sampled(range(500), quick=2, slow=7))
 async def test_every_confirmed_commit_has_its_files(seed, tmp_path):
     await History(seed, tmp_path / "root").run(25)
 
 
-@pytest.mark.parametrize("seed", sampled(range(500, 600), quick=0, long=1))
+@pytest.mark.parametrize("seed", sampled(range(500, 600), quick=0, slow=1))
 async def test_every_confirmed_commit_has_its_files_while_third_copies_are_held_back(seed, tmp_path, monkeypatch):
     monkeypatch.setattr("threefold.storage.stores.copies.SMALL_BYTES", 0)
     monkeypatch.setattr("threefold.storage.line.speed.Speed.is_slow_for", lambda *_: True)

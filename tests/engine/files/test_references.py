@@ -10,14 +10,14 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
+from tests.support.postgres.cluster import BOTH, cluster
 from threefold.engine.files.rows.references import Fault, Folder, Reference, check_references
 from threefold.kernel.errors import BadInput
 
 in_module = pytest.mark.asyncio(loop_scope="module")
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
 async def server(request):
     async with cluster(request.param) as running:
         await running.sql("""CREATE TABLE attachments (path text); INSERT INTO attachments VALUES ('Ada Lovelace');

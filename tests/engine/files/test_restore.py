@@ -224,7 +224,7 @@ async def test_a_full_disk_leaves_no_half_file_and_the_next_run_continues(
     assert found_in(tmp_path) == {b"": FOLDER, b"large": LARGE, b"small": b"1"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_set_with_a_mount_inside_leaves_the_reserve_of_each_disk(tmp_path: Path) -> None:
     files = {b"%d" % number: random.Random(number).randbytes(20_000) for number in range(150)}
     written = await _stored({b"": FOLDER, b"other": FOLDER, b"other/one": b"1", **files})

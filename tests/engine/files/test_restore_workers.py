@@ -112,7 +112,7 @@ async def test_a_process_inherits_no_secret_and_dies_with_its_parent():
     assert "secret" not in inherited.values()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_files_for_which_a_process_finds_no_room_are_named_and_leave_nothing(workers, by_threads, monkeypatch):
     monkeypatch.setattr(restore_room, "free_bytes", lambda _: None)  # so that only the writes find the disk full
     files = {b"%d" % number: random.Random(number).randbytes(20_000) for number in range(150)} | {b"large": LARGE}

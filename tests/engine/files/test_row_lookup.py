@@ -187,7 +187,7 @@ def test_literals_and_comments_name_no_table():
     assert row_queries.names_in(query) == ["select", "from", 'A"b', "join", "files"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_role_gets_the_columns_of_the_queries_and_can_still_be_dropped(tmp_path):
     places = {"chatwoot": "(amazon)", "odoo": "(s3://, the storage of a module)", "zammad": "(S3)"}
     async with cluster(18, all_databases=True) as server:

@@ -19,7 +19,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.storage.stores.store import list_keys
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 RELEASED = "900c2b04"
 FILES = '[[files]]\nname = "attachments"\npath = "uploads"\n'
 
@@ -75,7 +75,6 @@ def _configure(here: Site, *names: str, replaces: bool = False, to: str = "three
     return here.configure(more=('replaces = "S3"\n' if replaces else "") + FILES, to=to)
 
 
-@pytest.mark.extra
 async def test_the_agent_follows_an_upgrade_a_new_key_and_a_new_store(tmp_path: Path) -> None:
     async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
         (here.home / "wrapped.key").touch(mode=0o600)

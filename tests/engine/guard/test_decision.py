@@ -14,7 +14,7 @@ from tests.support.waiting import Polls, until
 from threefold.assembly.settings.sections import load
 from threefold.workflows.guard_process import guard_pid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def test_a_decision_lasts_until_the_protection_is_back() -> None:
@@ -50,7 +50,6 @@ async def test_a_decision_lasts_until_the_protection_is_back() -> None:
         (await here.primary.begin_unconfirmed("INSERT INTO uploads VALUES ('waits again')")).cancel()
 
 
-@pytest.mark.extra
 async def test_a_decision_on_an_idle_system_holds_for_the_next_commit() -> None:
     async with guarded(max_wait="forever", alerts='heartbeat = "{url}"') as system:
         here = system.here
@@ -70,7 +69,6 @@ async def test_a_decision_on_an_idle_system_holds_for_the_next_commit() -> None:
         await until(lambda: system.hook.heartbeats > heartbeats, "heartbeat after the outage")
 
 
-@pytest.mark.extra
 async def test_a_guard_starts_and_acts_while_waiting_commits_have_all_connections() -> None:
     async with guarded(files=False, settings={"max_connections": "12"}) as system:
         here = system.here
@@ -87,7 +85,6 @@ async def test_a_guard_starts_and_acts_while_waiting_commits_have_all_connection
             await each.close()
 
 
-@pytest.mark.extra
 async def test_the_guard_follows_its_settings_and_says_when_it_ends() -> None:
     async with guarded(files=False) as system:
         here, limited = system.here, system.here.config.read_text()
@@ -119,7 +116,6 @@ async def test_the_guard_follows_its_settings_and_says_when_it_ends() -> None:
         assert (await declared(here)).limited
 
 
-@pytest.mark.extra
 async def test_a_guard_that_cannot_log_in_says_so_and_takes_the_new_password() -> None:
     async with guarded(files=False) as system:
         here, file = system.here, system.here.home / "password"

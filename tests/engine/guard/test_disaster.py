@@ -11,7 +11,7 @@ from tests.support.sites.guarded import guard_is_ready, guarded
 from tests.support.sites.two_sites import AWAY, HOME, two_sites
 from tests.support.waiting import Polls, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 _STAND_IN = "SELECT FROM pg_stat_replication WHERE replay_lsn = '0/2'"
 
 
@@ -19,7 +19,6 @@ def _standing(here) -> dict:
     return json.loads((here.home / "guard/crm.standing").read_text())
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("cut_off", [False, True])
 async def test_a_recovery_says_from_when_on_commits_may_be_missing(cut_off: bool) -> None:
     async with guarded(files=False) as system:

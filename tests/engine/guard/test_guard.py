@@ -13,7 +13,7 @@ from tests.support.waiting import until
 from threefold.storage.quorum.degraded import DRAINED
 from threefold.storage.quorum.period_keys import PERIODS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 BULK = "CREATE TABLE bulk AS SELECT md5(n::text) FROM generate_series(1, 400000) n"  # more than the sockets' buffers
 
 
@@ -26,7 +26,7 @@ async def _recovers_everything(system: Guarded, uploads: Uploads) -> dict:
     return result
 
 
-@pytest.mark.parametrize("major", [18, pytest.param(15, marks=pytest.mark.extra)])
+@pytest.mark.parametrize("major", [18, 15])
 async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(major: int) -> None:
     async with guarded(major) as system:
         here, uploads = system.here, Uploads()
@@ -63,7 +63,6 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
         assert not any("let work go on unprotected" in each for each in notes)
 
 
-@pytest.mark.extra
 async def test_the_primary_can_be_restarted_while_the_stores_are_away() -> None:
     async with guarded() as system:
         here, uploads = system.here, Uploads()
@@ -83,7 +82,6 @@ async def test_the_primary_can_be_restarted_while_the_stores_are_away() -> None:
         assert await here.primary.sql("TABLE after_the_restart") == []
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])
 @pytest.mark.parametrize("which", ["protect", "agent"])
 async def test_work_goes_on_when_a_process_dies_or_freezes(which: str, how: signal.Signals) -> None:

@@ -63,7 +63,7 @@ def _last_announcement(system: Guarded) -> datetime | None:
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(1, marks=pytest.mark.extra), *(pytest.param(n, marks=pytest.mark.soak) for n in range(2, 12))]
+    "seed", [pytest.param(1, marks=pytest.mark.slow), *(pytest.param(n, marks=pytest.mark.soak) for n in range(2, 12))]
 )
 async def test_a_recovery_lacks_only_commits_of_a_period_that_it_names(seed: int) -> None:
     rng = random.Random(seed)

@@ -25,7 +25,7 @@ async def test_the_end_of_a_certificate_is_read_from_its_server_and_its_file(tmp
     assert "the certificate of store S1 ends in " in found["certificate/store S1"].text
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_role_that_will_fail_is_reported_while_its_connections_work() -> None:
     async with guarded(max_wait="forever", files=False, alerts='refresh = "2s"') as system:
         here = system.here

@@ -102,7 +102,7 @@ async def test_zammad_leaves_out_staff_and_reports_erasures(schema: Schema) -> N
     ]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_real_odoo_before_and_after_the_installation_of_sale() -> None:
     preset = presets()["odoo"]
     order = "customer_id, amount, currency, date IS NOT NULL"

@@ -124,7 +124,7 @@ async def protected_site(capsys: pytest.CaptureFixture[str]) -> AsyncIterator[tu
         yield env, protecting, status_command
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_settings_and_processes_that_end_protection_are_reported(capsys: pytest.CaptureFixture[str]) -> None:
     async with protected_site(capsys) as (env, protecting, status_command):
         await _run_sql(env, f"CREATE ROLE app LOGIN PASSWORD '{PASSWORD}'", "CREATE DATABASE crm")
@@ -169,7 +169,7 @@ async def _lose_slot(env: Site) -> None:
     await until(lost, "lost slot")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_missing_and_full_stores_end_protection(capsys: pytest.CaptureFixture[str]) -> None:
     async with protected_site(capsys) as (env, _, status_command):
         stopped = [env.stores[name] for name in ("S2", "S3")]
@@ -197,7 +197,7 @@ def _states(answer: dict[str, Any]) -> dict[str, str]:
     return {line["name"]: line["state"] for line in answer["leader"]["stores"]}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.CaptureFixture[str]) -> None:
     async with site() as env:
         with FaultProxy(env.primary.server.port, raw=True) as link:

@@ -34,7 +34,7 @@ async def _follow_hint(env: Site, answer: dict[str, Any], said: str) -> None:
     await _run_sql(env, hint.partition("on the primary: ")[2].partition(";")[0])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_status_follows_the_agent_and_its_hints_work(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,7 +92,7 @@ async def _has_counted(status: StatusCommand) -> bool:
     return files["files"] == 1 and [each["kind"] for each in files["reasons"]] == ["not-awaited"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_an_agent_that_reaches_no_store_has_no_rpo(capsys: pytest.CaptureFixture[str]) -> None:
     scanned = '[[files]]\nname = "media"\npath = "media"\nwait = false\nscan = "1s"'
     async with protected_site(capsys) as (env, _, status):

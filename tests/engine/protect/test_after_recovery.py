@@ -20,8 +20,8 @@ from threefold.postgres.server.process import Server
 from threefold.storage.quorum.recovery_reader import read_extent
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("megabytes", "times"), [(1, 2), pytest.param(64, 1, marks=pytest.mark.extra)])
+@pytest.mark.slow
+@pytest.mark.parametrize(("megabytes", "times"), [(1, 2), (64, 1)])
 async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(megabytes: int, times: int) -> None:
     async with site(wal_segment_size=megabytes * 2**20) as env:
         await env.protect()
@@ -77,7 +77,7 @@ async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(mega
         env.primary.server.kill()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_incomplete_record_longer_than_log_segments() -> None:
     """With 1 MB WAL segments, the fork is far inside log segments that were already complete."""
     async with site(wal_segment_size=2**20, settings={"max_wal_size": "1GB"}) as env:

@@ -45,7 +45,7 @@ async def _enable_warm_standby(env: Site, data_dir: Path) -> None:
     env.configure(more=f'\n[recovery]\nstandby = "warm"\ndata_dir = "{data_dir}"\nlisten = "127.0.0.1:{free_port()}"\n')
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_agent_is_restarted_when_it_ends_and_stopped_with_the_server(copy: Path) -> None:
     async with site() as env:
         await _enable_warm_standby(env, copy)
@@ -63,7 +63,7 @@ async def test_agent_is_restarted_when_it_ends_and_stopped_with_the_server(copy:
         assert not is_locked(lock)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_agent_survives_a_killed_server_and_the_next_server_finds_it(copy: Path) -> None:
     async with site() as env:
         await _enable_warm_standby(env, copy)

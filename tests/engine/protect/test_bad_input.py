@@ -23,7 +23,7 @@ async def _stores(env: Site) -> list[dict[str, int]]:
     return [await env.objects(name) for name in NAMES]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_protect_refuses_unusable_stores_before_it_writes_anything() -> None:
     """The cases have separate settings and run concurrently, because they mostly wait for responses."""
     async with site() as env:
@@ -62,7 +62,7 @@ async def _wrong_secret(env: Site) -> None:
     protecting.kill()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_protect_refuses_a_store_without_conditional_create() -> None:
     """This store lets two writers create the same object."""
     async with site() as env:
@@ -95,7 +95,7 @@ async def test_check_rejects_settings_that_block_or_lose_commits() -> None:
         assert await _stores(env) == [{}, {}, {}]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_wrong_keys_targets_folders_versions_and_damaged_objects() -> None:
     async with site() as env:
         wrapped = wrap(Keyring(MASTER), Passphrase(PASSPHRASE), salt=b"0123456789abcdef")
@@ -199,7 +199,7 @@ def _damage(data: Path) -> list[Path]:
     return changed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_full_disk_of_one_store_is_reported_and_blocks_no_commits() -> None:
     with small_disk(80) as disk:
         async with site(start=False) as env:

@@ -92,7 +92,7 @@ async def _until_beacon_says(here: Site, words: str, unconfirmed: asyncio.Task[A
     await until(says, f"beacon with {words!r}", output=lambda: here.processes[-1].output)
 
 
-@pytest.mark.parametrize("surplus", [pytest.param(False, marks=pytest.mark.extra), True])
+@pytest.mark.parametrize("surplus", [pytest.param(False, marks=pytest.mark.slow), True])
 async def test_only_the_promoted_replica_confirms_after_the_fence(surplus: bool) -> None:
     async with _cluster() as (here, replica, deps):
         (protecting,), old = here.processes, here.primary
@@ -125,7 +125,7 @@ async def test_only_the_promoted_replica_confirms_after_the_fence(surplus: bool)
         await cancel_and_wait(waiting)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_way_back_from_a_replica_that_was_promoted_by_hand() -> None:
     async with _cluster() as (here, replica, deps):
         await _replay(deps, await fence_for(deps, await _seen(replica)), replica)
@@ -168,7 +168,7 @@ async def _check_refusals(here: Site, deps: FenceDeps, seen: Replica) -> None:
     assert (await here.log_end())[2] == epoch
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_no_heir_is_named_if_a_store_is_emptied_during_the_take_over(monkeypatch) -> None:
     async with _cluster() as (here, replica, deps):
         emptied = AsyncMock(side_effect=Unavailable("S1 lost its data"))
@@ -184,7 +184,7 @@ async def _declare(deps: FenceDeps, declaration: degraded.Declaration) -> None:
     await deps.stores["S1"].create(declaration.key, body)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_old_primary_continues_after_an_abandoned_promotion() -> None:
     async with _cluster() as (here, replica, deps):
         old = here.primary

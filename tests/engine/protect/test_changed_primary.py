@@ -24,7 +24,7 @@ async def _until_log_is_complete(env: Site) -> None:
     await until(complete, "log that ends where the primary's WAL does")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_promoted_primary_with_unlogged_changes_of_the_old_timeline() -> None:
     async with site() as env:
         protecting = await env.protect()
@@ -44,7 +44,7 @@ async def test_promoted_primary_with_unlogged_changes_of_the_old_timeline() -> N
         await env.same_as_primary()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_log_that_ends_at_a_segment_boundary_needs_no_earlier_wal() -> None:
     async with site(settings={"wal_keep_size": "0"}) as env:
         protecting = await env.protect()
@@ -64,7 +64,7 @@ async def test_log_that_ends_at_a_segment_boundary_needs_no_earlier_wal() -> Non
         await env.primary.sql("INSERT INTO seen VALUES (3)")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_diverged_copy_of_the_primary_begins_a_new_part() -> None:
     async with site() as env:
         protecting = await env.protect()

@@ -33,7 +33,7 @@ async def _insert_rows(env: Site, rows: int = SLOTS + 2) -> None:
         await env.primary.sql("INSERT INTO t VALUES (1)")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_commits_continue_with_damaged_entries_on_two_stores() -> None:
     async with site(15) as env:
         protecting = await env.protect()

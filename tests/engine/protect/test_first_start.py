@@ -14,7 +14,7 @@ def test_a_log_without_settled_entries_has_no_pieces() -> None:
     assert list(pieces([])) == []
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_log_whose_first_entry_reached_only_one_store_is_continued() -> None:
     async with site() as env:
         first = await env.protect()

@@ -12,7 +12,7 @@ from tests.support.waiting import outlast
 from threefold.storage.quorum.object_keys import BUNDLES, bundled_slot_keys
 from threefold.storage.stores.store import list_keys
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 COMMIT = "SELECT pg_logical_emit_message(true, 'test', 'saved')"
 WAITING_COMMIT = f"SET synchronous_commit = on; {COMMIT}"

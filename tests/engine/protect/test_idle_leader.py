@@ -184,7 +184,7 @@ async def _idle(env: Site) -> LeaderStatus:
     raise AssertionError
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_idle_leader_answers_each_way_of_asking_and_notices_a_dead_store() -> None:
     async with site(settings={"autovacuum": "off"}) as env, env.parts() as parts:
         _protect(env)
@@ -210,7 +210,7 @@ async def test_idle_leader_answers_each_way_of_asking_and_notices_a_dead_store()
         await until(is_awake, "a beacon after the store's end")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_watcher_of_an_idle_leader_asks_only_the_primary_until_there_is_new_wal() -> None:
     async with site(settings={"autovacuum": "off"}) as env, env.parts() as parts:
         _protect(env)
@@ -243,7 +243,7 @@ async def test_watcher_of_an_idle_leader_asks_only_the_primary_until_there_is_ne
         assert len(look_ups) == 1
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_snapshot_second_server_and_emptied_store_with_an_idle_leader() -> None:
     async with site(settings={"autovacuum": "off"}) as env, env.parts() as parts:
         leader = _protect(env)

@@ -60,7 +60,7 @@ async def test_acknowledged_changes_survive_the_loss_of_the_primary_and_a_store(
         await clients.check_commits()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_standby_server_takes_over_when_the_leader_is_silent() -> None:
     async with site() as env:
         first = await env.protect()
@@ -80,7 +80,7 @@ async def test_standby_server_takes_over_when_the_leader_is_silent() -> None:
         assert (leader.pid, leader.epoch) == (second.pid, 2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_take_over_option_fences_the_leader_immediately() -> None:
     async with site() as env:
         first = await env.protect()
@@ -139,7 +139,7 @@ async def _check_refused(env: Site, message: str) -> None:
     assert [await env.objects(name) for name in env.stores] == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_replaced_primary_begins_a_new_part_and_another_database_is_refused() -> None:
     async with site() as env:
         primary = env.primary

@@ -44,7 +44,7 @@ async def _rows(server: Cluster) -> list[str]:
     return [text for (text,) in await server.sql("SELECT text FROM notes ORDER BY text")]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_new_part_after_the_primary_removed_unprotected_wal() -> None:
     async with site(wal_segment_size=2**20, settings=NO_KEEPING) as env:
         protecting = await env.protect()
@@ -71,7 +71,7 @@ async def test_new_part_after_the_primary_removed_unprotected_wal() -> None:
         assert await _rows(env.primary) == ["since", "while away"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_primary_restored_to_an_earlier_state_keeps_the_changes_in_the_stores() -> None:
     async with site() as env:
         protecting = await env.protect()

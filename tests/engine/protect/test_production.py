@@ -12,7 +12,7 @@ from threefold.assembly.bootstrap.guard import dsn_outside_switch
 from threefold.assembly.settings.sections import load
 from threefold.storage.quorum.period_keys import PERIODS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 _NOT_LED = "this primary is not protected"
 
 
@@ -67,7 +67,6 @@ async def test_a_forgotten_rehearsal_does_not_take_over_when_production_is_lost(
         await _status(spare, "copy")
 
 
-@pytest.mark.extra
 async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it() -> None:
     async with guarded() as system:
         here, clone = system.here, another_machine(system.here)
@@ -110,7 +109,6 @@ async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it()
         await clone.protect()
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("same_address", [True, False])
 async def test_a_draas_server_that_outlives_its_primary_is_no_living_production(same_address: bool) -> None:
     async with site() as here:

@@ -68,7 +68,7 @@ async def _recover_and_check(env: Site, clients: CommitClients) -> None:
     await clients.check_commits()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("old_store_down", [False, True])
 async def test_store_is_replaced_while_clients_commit(old_store_down: bool) -> None:
     async with site() as env:
@@ -112,7 +112,7 @@ async def test_store_is_replaced_while_clients_commit(old_store_down: bool) -> N
             await _recover_and_check(env, clients)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_old_settings_are_refused_when_only_old_members_answer() -> None:
     """S1 and S3 are a quorum of the old membership, while S2 and S4 are one of the new. Both must never be accepted."""
     async with site() as env:
@@ -132,7 +132,7 @@ async def test_old_settings_are_refused_when_only_old_members_answer() -> None:
             await result(env, "status")  # the present settings are not refused, although S2 is silent
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_replacement_can_be_abandoned_halfway() -> None:
     async with site() as env:
         protecting = await env.protect()
@@ -162,7 +162,7 @@ async def test_replacement_can_be_abandoned_halfway() -> None:
             await clients.check_commits()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(3), quick=1))
 async def test_replacement_continues_after_kills_at_random_moments(seed: int) -> None:
     chance = random.Random(seed)

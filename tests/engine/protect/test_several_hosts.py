@@ -40,8 +40,8 @@ def _name_hosts(here: Site, *servers: Cluster, more: str = "") -> None:
     here.config.write_text(text.replace(f"127.0.0.1 port={here.primary.server.port}", f"{hosts} port={ports}"))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("fault", ["hangs", pytest.param("runs on", marks=pytest.mark.extra)])
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["hangs", "runs on"])
 async def test_commits_and_their_files_continue_on_the_promoted_host(fault: str) -> None:
     async with site(settings={"synchronous_standby_names": BOTH}) as here, _with_replica(here) as two:
         write_files(here.home / "uploads", {"old": b"1"})
@@ -67,7 +67,7 @@ async def test_commits_and_their_files_continue_on_the_promoted_host(fault: str)
         assert not await two.primary.sql(streams)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_one_host_that_is_a_replica_is_not_streamed_from() -> None:
     async with site() as here, _with_replica(here) as two:
         _name_hosts(here, two.standby)

@@ -24,7 +24,7 @@ async def test_a_late_answer_is_not_reported_as_a_crash() -> None:
             await link.ask(0.1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_protection_continues_after_the_primary_was_suspended() -> None:
     async with site(15) as env:
         protecting = await env.protect()

@@ -13,7 +13,7 @@ from tests.support.sites.guarded import guarded
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 MB = 10**6
 _SENDER = "SELECT active_pid FROM pg_replication_slots"
 

@@ -132,7 +132,7 @@ async def _beacon(parts: Components, shows: Callable[[LeaderStatus], object], *n
     raise AssertionError
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_watcher_reads_beyond_a_sparse_beacon_without_the_store_that_charges() -> None:
     async with _one_store_charges() as (env, parts):
         await _beacon(parts, lambda each: each.state == "streaming")
@@ -155,7 +155,7 @@ async def test_the_watcher_reads_beyond_a_sparse_beacon_without_the_store_that_c
         assert status.leader.settled > Lsn.parse(position)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_watched_leader_spares_a_store_until_its_reader_asks_or_another_store_fails() -> None:
     async with (
         _one_store_charges() as (env, parts),

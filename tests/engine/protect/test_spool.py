@@ -14,7 +14,7 @@ from tests.support.waiting import HANG_S, Polls, delay
 from threefold.storage.quorum import degraded
 from threefold.storage.stores.store import Page
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def _enable_spool(env: Site) -> None:
@@ -77,7 +77,6 @@ async def test_commits_continue_and_the_spool_is_declared_and_drained() -> None:
             await clients.check_commits()
 
 
-@pytest.mark.extra
 async def test_spool_exceeds_memory_and_commits_wait_when_it_is_full() -> None:
     twenty_megabytes = "SELECT n, (SELECT string_agg(md5((n * k)::text), '') FROM generate_series(1, 32) k) AS filler"
     twenty_megabytes += " FROM generate_series(1, 20000) n"
@@ -162,7 +161,6 @@ async def test_spool_of_a_killed_server_is_drained_by_the_next() -> None:
             await clients.check_commits()
 
 
-@pytest.mark.extra
 async def test_spool_is_set_aside_after_a_recovery_without_it() -> None:
     async with site() as env:
         _enable_spool(env)

@@ -23,7 +23,7 @@ async def _write_without_waiting(env: Site, megabytes: int) -> None:
             await connection.execute("SELECT pg_switch_wal()")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_when_one_returns() -> None:
     async with site(settings={"max_wal_size": "1GB"}) as env:
         protecting = await env.protect()
@@ -85,7 +85,7 @@ async def _stores_are_identical(env: Site) -> None:
     await until(alike, "three stores alike", 90, difference)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_stopped_store_does_not_slow_commits_and_is_filled_when_it_returns() -> None:
     async with site(settings={"max_wal_size": "1GB"}) as env:
         protecting = await env.protect()
@@ -118,7 +118,7 @@ async def test_stopped_store_does_not_slow_commits_and_is_filled_when_it_returns
         assert leader.epoch == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_store_that_lost_its_disk_is_filled_and_votes_in_the_next_epoch() -> None:
     async with site() as env:
         protecting = await env.protect()
@@ -144,7 +144,7 @@ async def test_store_that_lost_its_disk_is_filled_and_votes_in_the_next_epoch() 
             assert waiting.code is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_restart_of_the_primary_keeps_the_epoch() -> None:
     async with site() as env:
         protecting = await env.protect()
@@ -171,7 +171,7 @@ async def _until_sender(env: Site, condition: str) -> None:
     await until(lambda: env.primary.sql(f"SELECT FROM pg_stat_replication WHERE {condition}"), condition)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("max_lag", ["3s", "1h"])
 async def test_async_commits_wait_only_when_the_stores_exceed_max_lag(max_lag: str) -> None:
     async with site(settings={"synchronous_commit": "remote_write"}) as env:

@@ -44,7 +44,7 @@ async def _stream(link, max_lag):
     return writer, asyncio.create_task(stream.run(link))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.postgres15  # the wheel's PostgreSQL may lack TLS
 @pytest.mark.parametrize(("sslmode", "max_lag"), [("disable", None), ("require", None), ("require", 1.0)])
 async def test_commits_of_all_sizes_return_and_the_primary_shuts_down(monkeypatch, sslmode, max_lag):

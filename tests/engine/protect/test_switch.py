@@ -20,7 +20,7 @@ from threefold.storage.quorum.recovery_reader import agreed_format
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import read_store_statuses
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def order_and_fence(env: Site) -> int:
@@ -71,7 +71,7 @@ async def _says_times(process: Process, text: str, times: int) -> None:
     await until(lambda: process.output.count(text) >= times, f"{text!r} {times} times", output=lambda: process.output)
 
 
-@pytest.mark.parametrize("old", [pytest.param("runs", marks=pytest.mark.extra), "is down"])
+@pytest.mark.parametrize("old", ["runs", "is down"])
 async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str) -> None:
     async with site() as env:
         port = configure_two_sites(env)
@@ -115,7 +115,6 @@ async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str)
         assert protecting.code is None
 
 
-@pytest.mark.extra
 async def test_site_stays_protected_after_an_abandoned_switch() -> None:
     async with site() as env:
         configure_two_sites(env)

@@ -36,7 +36,7 @@ async def _leader_is_stable(env: Site, leading: Process, waiting: Process, clien
     assert leading.code is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_waiting_server_replaces_a_killed_leader() -> None:
     async with site() as env:
         first = await env.protect("--wait")
@@ -53,7 +53,7 @@ async def test_waiting_server_replaces_a_killed_leader() -> None:
             await env.same_as_primary()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_suspended_leader_waits_when_it_resumes_and_can_take_over_again() -> None:
     async with site() as env:
         first = await env.protect("--wait")
@@ -77,7 +77,7 @@ async def test_suspended_leader_waits_when_it_resumes_and_can_take_over_again() 
             await env.same_as_primary()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_waiting_server_replaces_a_leader_without_a_connection_to_the_primary() -> None:
     async with site() as env:
         server = env.primary.server

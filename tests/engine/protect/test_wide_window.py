@@ -91,7 +91,7 @@ def _lose_one_slot(head: str) -> Act:
     return Act(Fault.ANSWER) if slot_key(1, _LOST_SLOT) in head or frames.PROTOCOL in head else FINE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_log_continues_after_a_leader_is_killed_with_a_full_window_behind_a_gap() -> None:
     async with site() as here:
         direct = dict(here.ports)

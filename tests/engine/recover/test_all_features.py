@@ -6,15 +6,15 @@ import os
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN
+from tests.support.postgres.cluster import BOTH
 from tests.support.sites.protect_process import site
 from threefold.kernel.lsn import Lsn
 
 MB = 2**20
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.slow
+@pytest.mark.parametrize("major", BOTH)
 async def test_all_features_of_a_cluster_are_recovered_together(major: int) -> None:
     async with site(major, wal_segment_size=64 * MB, settings={"max_wal_size": "1GB"}) as env:
         await env.protect()

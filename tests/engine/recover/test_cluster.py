@@ -25,7 +25,7 @@ from threefold.engine.recover.plan.targets import Latest
 from threefold.engine.recover.verification.database_check import run_amcheck
 from threefold.kernel.errors import Damaged
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("major", BOTH)

@@ -10,7 +10,7 @@ from functools import partial
 import psycopg
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, PASSWORD, SUPERUSER
+from tests.support.postgres.cluster import BOTH, PASSWORD, SUPERUSER
 from tests.support.processes import until
 from tests.support.sites.protect_process import Site, site
 from threefold.storage.quorum.documents import StoredDocuments
@@ -104,8 +104,8 @@ async def check_features(env: Site, rows: int, *, german: bool) -> None:
     assert await sql("SELECT name FROM pg_settings WHERE source = 'command line' AND name <> 'config_file'") == []
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
-@pytest.mark.extra
+@pytest.mark.parametrize("major", BOTH)
+@pytest.mark.slow
 async def test_server_with_unusual_features_is_recovered_twice(major: int) -> None:
     german = major == 15 and has_german_locale()
     settings = {"logging_collector": "on", "wal_level": "logical"}

@@ -17,7 +17,7 @@ from threefold.engine.recover.wal.restored_wal import RestoredWal
 from threefold.engine.standby import sequences
 from threefold.postgres.server.copied_sequences import ROW_WITH_COUNT, replay_start
 
-pytestmark = [pytest.mark.long, pytest.mark.postgres15]
+pytestmark = [pytest.mark.slow, pytest.mark.postgres15]
 _TABLE = """TABLE "Ada's 100%" (
     id serial UNIQUE,
     falling int GENERATED ALWAYS AS IDENTITY (INCREMENT -5) UNIQUE,
@@ -50,7 +50,7 @@ async def _check(server: Cluster, database: str) -> None:
     assert await server.sql(_INSERT, dbname="shop") == _EXACT
 
 
-@pytest.mark.parametrize("major", [18, pytest.param(15, marks=pytest.mark.extra)])
+@pytest.mark.parametrize("major", [18, 15])
 @pytest.mark.parametrize("change", [_copy_database, _set_logged])
 async def test_a_recovery_advances_only_the_copied_sequences(major: int, change) -> None:
     stores = three_stores()
@@ -64,7 +64,6 @@ async def test_a_recovery_advances_only_the_copied_sequences(major: int, change)
             assert await sql("SELECT nextval('invoice')") == [(2,)]
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize(("major", "restartpoint"), [(15, False), (18, False), (18, True)])
 async def test_a_promotion_advances_only_the_copied_sequences(major: int, restartpoint: bool) -> None:
     async with site(major) as here, running_standby(here) as standby:

@@ -153,7 +153,7 @@ async def test_damage_on_one_store_loses_nothing(whole: StoredData, tmp_path: Pa
         await _damage_on_one_store(whole, tmp_path, key, NAMES[number % 3], damage)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 async def test_damage_to_any_object_on_any_store_loses_nothing(whole: StoredData, tmp_path: Path, damage: str) -> None:
     for key in objects_of(whole):
@@ -184,7 +184,7 @@ async def test_damage_on_two_stores_returns_no_wrong_data(
     assert any(hints_used)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("damages", DAMAGE_PAIRS)
 async def test_damage_to_any_object_on_any_two_stores_returns_no_wrong_data(
     whole: StoredData, tmp_path: Path, damages: tuple[str, str]

@@ -15,7 +15,7 @@ from threefold.postgres.server.process import Server
 ENABLED = "SELECT subenabled FROM pg_subscription"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_subscriptions_are_disabled_in_a_drill_and_enabled_after_a_disaster() -> None:
     async with site(settings={"wal_level": "logical"}) as env:
         await env.protect()

@@ -30,7 +30,7 @@ async def _protected(env: Site) -> None:
     await env.primary.sql("INSERT INTO load SELECT i + 1000, noise FROM load")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_stalled_store_is_replaced_and_reported() -> None:
     async with site() as env:
         proxies = {name: FaultProxy(env.stores[name].port) for name in NAMES}
@@ -62,7 +62,7 @@ async def test_stalled_store_is_replaced_and_reported() -> None:
                 proxy.__exit__(None, None, None)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_recovery_on_a_full_disk_reports_it_and_can_be_continued() -> None:
     with small_disk(600) as disk:
         async with site() as env:

@@ -31,7 +31,7 @@ from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import NO_LIMIT, Horizon
 from threefold.storage.files.compaction import compact
 
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 WAIT = "FIRST 2 (threefold, threefold_files)"
 CONFIRMING = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND flush_lsn IS NOT NULL"
 SETS = "".join(f'[[files]]\nname = "{name}"\npath = "{name}"\n' for name in ("docs", "key"))

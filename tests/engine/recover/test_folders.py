@@ -102,7 +102,7 @@ async def test_tablespaces_of_the_log_and_the_wal_get_folders_of_their_own(home)
         assert not (primary.folder / "lost").exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_files_follow_a_server_that_was_used_after_its_recovery_was_killed(home, monkeypatch) -> None:
     stores, into = three_stores(), home / "data"
     monkeypatch.setattr(Preparation, "finish", lambda self, now: None)
@@ -166,7 +166,7 @@ async def test_a_folder_cannot_start_until_it_is_complete_and_is_kept_once_it_wa
             await _unstarted(stores, log, home / "data")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_start_without_the_recovery_settings_follows_timelines_and_raised_limits(home) -> None:
     """Patroni removes these settings and the signal file, and takes the limits from the control file."""
     stores = three_stores()

@@ -76,7 +76,7 @@ async def on_new_machine(here: Site, *arguments: str | Path) -> dict[str, Any]:
     return last
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_lost_site_comes_back_from_hidden_objects() -> None:
     with versioned_bucket() as bucket:
         async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
@@ -106,7 +106,7 @@ async def test_a_lost_site_comes_back_from_hidden_objects() -> None:
             assert {each.name: each.read_bytes() for each in (here.home / "recovered/docs").iterdir()} == files
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_our_own_stores_have_nothing_to_restore() -> None:
     async with site() as here:
         here.configure(stores={"S3": 'url = "az://container/crm"\nendpoint = "http://127.0.0.1:1"'})

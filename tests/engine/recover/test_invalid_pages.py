@@ -10,7 +10,7 @@ from tests.support.undo.site import SILENT, records_site
 from threefold.engine.undo.past import selection
 from threefold.kernel.errors import Damaged
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def lose_a_page(here):

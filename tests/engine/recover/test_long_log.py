@@ -21,7 +21,7 @@ import pytest
 from tests.support import forked
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
-from tests.support.postgres.cluster import BOTH_IN_TURN, Cluster, cluster, folder
+from tests.support.postgres.cluster import BOTH, Cluster, cluster, folder
 from tests.support.sites.recovery import (
     CLOCK,
     KEYRING,
@@ -115,7 +115,7 @@ async def site(major=18, *, all_databases=False, **settings):
         shutil.rmtree(home)
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_the_log_is_replayed_while_it_is_fetched_and_the_server_gets_its_own_settings(major, monkeypatch):
     synced, sync_paths = [], fast_replay.sync_paths
 
@@ -259,7 +259,7 @@ asyncio.run(recover(request, stores=stores, keyring=KEYRING, clock=CLOCK, progre
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_fetch_that_fails_or_is_killed_opens_no_server():
     async def unavailable(at, data):
         if at > failing:
@@ -296,7 +296,7 @@ async def test_a_fetch_that_fails_or_is_killed_opens_no_server():
             assert await sql(ROWS) == [(50,)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_an_invalid_record_does_not_pass_for_the_end_of_the_log():
     async def damage(at, data):
         return data[:64] + bytes([data[64] ^ 1]) + data[65:] if at == damaged else data
@@ -315,7 +315,7 @@ async def test_an_invalid_record_does_not_pass_for_the_end_of_the_log():
             assert await sql(ROWS) == [(4,)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_new_tablespace_and_an_uncommitted_drop_wait_for_the_end_of_the_log():
     def links():
         return [(log.into / name).lstat().st_mtime_ns for name in ("pg_wal", f"pg_tblspc/{old}")]
@@ -347,7 +347,7 @@ async def test_a_new_tablespace_and_an_uncommitted_drop_wait_for_the_end_of_the_
             assert await sql("SELECT 1", "other") == [(1,)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_prepared_transaction_keeps_its_segment():
     async with site(max_prepared_transactions="2") as made:
         await made.primary.sql("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'early'")
@@ -359,7 +359,7 @@ async def test_a_prepared_transaction_keeps_its_segment():
         assert log.overlapped
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "starts_over"), [("max_prepared_transactions", True), ("max_wal_senders", False)])
 async def test_limits_that_the_log_raises_are_kept(name, starts_over):
     async with site() as made:
@@ -378,7 +378,7 @@ async def test_limits_that_the_log_raises_are_kept(name, starts_over):
         assert any("the replay begins again" in note for note in progress.output) == starts_over
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_long_log_is_followed_across_a_promotion():
     async with site() as made:
         await made.write(20)
@@ -396,7 +396,7 @@ async def test_a_long_log_is_followed_across_a_promotion():
         assert log.overlapped
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_crash_inside_postgresql_ends_the_replay():
     async def crash(at, data):
         if at > late and not killed:
@@ -417,7 +417,7 @@ async def test_a_crash_inside_postgresql_ends_the_replay():
             assert await sql(ROWS) == [(50,)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_result_is_a_copy_if_the_original_returns_during_the_replay(monkeypatch):
     async def last_report():
         return LeaderReport((1, 1), CLOCK.now(), streaming=True)

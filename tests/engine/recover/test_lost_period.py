@@ -58,8 +58,7 @@ def test_the_period_of_a_clone_is_not_that_of_its_original(part, ended, is_other
     assert not is_of_other_history(hour(ended), part, earlier(lacks=False))  # a lost slot
 
 
-@pytest.mark.long
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_commits_of_a_successor_do_not_hide_a_lost_period():
     async with site() as here:
         protecting = await here.protect()

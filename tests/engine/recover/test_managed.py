@@ -139,7 +139,7 @@ def test_the_sign_of_a_chosen_end_refers_to_one_timeline() -> None:
     assert chosen_ends(f"1\t0/10\tx\n\n2\t0/20\tx\n{CHOSEN_END}\n\n3\t0/30\tx\n".encode()) == {2}
 
 
-@pytest.mark.parametrize("target", [Immediate(), pytest.param(Latest(), marks=pytest.mark.extra)])
+@pytest.mark.parametrize("target", [Immediate(), pytest.param(Latest(), marks=pytest.mark.slow)])
 async def test_a_database_of_the_operator_starts_outside_its_pods(target: Immediate | Latest) -> None:
     stores = three_stores()
     async with cluster(18) as primary:

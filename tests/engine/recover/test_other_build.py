@@ -23,7 +23,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.postgres.build import BUILD_OF_SERVER, BUILD_OPTIONS, missing_options
 from threefold.postgres.server.process import Server
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 # No setting of the server and no column shows that this value needs lz4.
 WRITE = """
 SET synchronous_commit = local; SET default_toast_compression = lz4;
@@ -67,7 +67,7 @@ def test_the_package_of_dnf_is_found(complete, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     "way_out",
-    ["install", *(pytest.param(way, marks=pytest.mark.extra) for way in ("open_anyway", "isolated", "drill"))],
+    ["install", "open_anyway", "isolated", "drill"],
 )
 async def test_production_is_not_opened_with_a_build_that_has_less(complete, monkeypatch, way_out):
     async with cluster(18, all_databases=True, settings={"wal_keep_size": "1GB"}) as primary:
@@ -101,7 +101,6 @@ async def test_production_is_not_opened_with_a_build_that_has_less(complete, mon
             here.server.kill()
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("way_out", ["install", "install and start", "open anyway"])
 async def test_a_standby_reports_its_build_and_is_not_promoted_with_it(complete, monkeypatch, way_out):
     async with site() as env, running_standby(env) as standby:

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
-from tests.support.postgres.cluster import BOTH_IN_TURN, QUICK, Cluster, cluster
+from tests.support.postgres.cluster import BOTH, QUICK, Cluster, cluster
 from tests.support.postgres.other_locale import MISSING, create_desk, missed_logins, move_to_other_machine
 from tests.support.sites import recovery
 from tests.support.sites.recovery import CLOCK, KEYRING, RecordedProgress, read_file_log, snapshot, three_stores
@@ -32,7 +32,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server, chown_tree
 from threefold.storage.vault.server_record import from_json, to_json
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 # Each index whose name begins with "hides" depends on the order without a key of text.
 KINDS_OF_INDEX = """
@@ -113,7 +113,7 @@ async def scene(major=18, *, other_machine=True):
             made.here.server.kill()
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_the_indexes_that_depend_on_another_order_are_rebuilt_before_the_server_opens(major):
     async with scene(major) as now:
         await create_desk(now.primary)
@@ -133,7 +133,6 @@ async def test_the_indexes_that_depend_on_another_order_are_rebuilt_before_the_s
         assert await now.can_be_started()
 
 
-@pytest.mark.extra
 async def test_without_the_rebuild_an_index_misses_rows():
     """It shows that the other tests can fail, and that --for-other-machine leaves the indexes as they are."""
     async with scene() as now:
@@ -199,7 +198,6 @@ async def test_what_the_machine_lacks_is_named_with_its_command_before_anything_
         assert not now.into.exists()
 
 
-@pytest.mark.extra
 async def test_a_database_that_is_newer_than_the_snapshot_is_checked_after_the_replay():
     async with scene() as now:
         await now.snapshot()
@@ -211,7 +209,6 @@ async def test_a_database_that_is_newer_than_the_snapshot_is_checked_after_the_r
         assert await now.here.sql("SELECT datallowconn FROM pg_database WHERE datname = 'desk'") == [(False,)]
 
 
-@pytest.mark.extra
 async def test_the_same_command_finishes_after_a_failure_that_follows_the_rebuild(monkeypatch):
     async with scene() as now:
         await create_desk(now.primary)
@@ -230,7 +227,6 @@ async def test_the_same_command_finishes_after_a_failure_that_follows_the_rebuil
         assert await missed_logins(now.here) == 0
 
 
-@pytest.mark.extra
 async def test_a_record_of_an_earlier_release_is_judged_by_versions(monkeypatch):
     """Alpine's catalog has no version where this machine has one."""
 
@@ -249,7 +245,6 @@ async def test_a_record_of_an_earlier_release_is_judged_by_versions(monkeypatch)
         assert await now.here.sql("SELECT datcollversion FROM pg_database WHERE datname = 'desk'") == [(None,)]
 
 
-@pytest.mark.extra
 @pytest.mark.postgres15
 async def test_the_same_order_needs_no_rebuild_whatever_the_provider_and_the_encoding():
     """A difference between the primary's measurement and the probe's would rebuild indexes in every recovery."""
@@ -271,7 +266,6 @@ async def test_the_same_order_needs_no_rebuild_whatever_the_provider_and_the_enc
         assert (await now.recover()).indexes is None
 
 
-@pytest.mark.extra
 async def test_a_replica_for_patroni_is_refused_and_an_export_rebuilds_with_stock_tools():
     async with scene() as now:
         await create_desk(now.primary)
@@ -289,7 +283,6 @@ async def test_a_replica_for_patroni_is_refused_and_an_export_rebuilds_with_stoc
         assert await missed_logins(now.here, "later\\ one") == 0
 
 
-@pytest.mark.extra
 async def test_an_export_checks_every_database_also_after_a_fault():
     async with scene() as now:
         for name in ("first", "desk", "last"):

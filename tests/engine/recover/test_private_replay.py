@@ -16,7 +16,7 @@ def _server_log(into: Path) -> str:
     return "".join(path.read_text() for path in into.parent.glob("*.log"))
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("major", [15, 18])
 async def test_an_old_primary_that_returns_during_the_replay_stays_the_only_one(major: int) -> None:
     stores, into = three_stores(), folder("tf-private-") / "data"

@@ -132,8 +132,7 @@ sys.addaudithook(watch)
 """
 
 
-@pytest.mark.long
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_killed_recovery_of_each_release_is_continued(tmp_path: Path) -> None:
     async with site() as here:
         protecting = await here.protect()

@@ -39,7 +39,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.storage.vault.chunk_store import Vault
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_recovery_continues_when_one_store_fails_and_another_is_slow() -> None:
     stores = three_stores()
     async with cluster(18) as primary:
@@ -133,7 +133,7 @@ asyncio.run(recover(RecoveryRequest(Latest(), Path(sys.argv[2])), stores=stores,
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_repeatedly_killed_recovery_is_completed() -> None:
     home = folder("tf-killed-")
     stores = {name: FolderStore(home / name) for name in ("S1", "S2", "S3")}

@@ -9,13 +9,13 @@ import pytest
 import pytest_asyncio
 
 from tests.support.invariant import check_invariant
-from tests.support.postgres.cluster import BOTH_IN_TURN, folder
+from tests.support.postgres.cluster import BOTH, folder
 from tests.support.sites.protect_process import site
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.process import Server
 from threefold.storage.quorum.recovery_reader import read_extent
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 LARGE_BYTES = 70 * 10**6
 OWN_DATABASES = "SELECT datname FROM pg_database WHERE oid >= 16384 ORDER BY 1"
@@ -27,7 +27,7 @@ def run(here, database, *statements):
         return [row[0] for row in last] if last.description else None
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
 async def lost(request):
     """A site whose primary is stopped, so that a recovery gets its port."""
     settings = {"max_prepared_transactions": "4", "full_page_writes": "off"}
@@ -100,7 +100,6 @@ async def test_a_copy_of_a_database_that_is_left_out_is_refused_and_its_folder_d
         await server.start()
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("names", [("copied", "model"), ()])
 async def test_a_wrong_name_is_reported_and_the_folder_can_be_used_again(lost, server, names):
     error = await lost.refused(*recover(server, "shop", "shpo"))
@@ -109,7 +108,6 @@ async def test_a_wrong_name_is_reported_and_the_folder_can_be_used_again(lost, s
     assert run(lost, "copied", "TABLE t") == ["model"]
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("options", [(), ("--start", "--production"), ("--start", "--reuse"), ("--start", "--only=")])
 async def test_invalid_options_change_nothing(lost, server, options):
     error = await lost.refused("recover", "--into", server.data_dir, "--only", "shop", *options)

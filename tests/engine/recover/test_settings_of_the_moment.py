@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH, BOTH_IN_TURN, SUPERUSER, Cluster, cluster
+from tests.support.postgres.cluster import BOTH, SUPERUSER, Cluster, cluster
 from tests.support.processes import until
 from tests.support.sites.recovery import (
     CLOCK,
@@ -109,7 +109,7 @@ async def test_a_recovery_has_the_settings_of_its_moment(major: int) -> None:
             assert "(disabled)" not in (recovery.into / "postgresql.conf").read_text()
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_linked_files_are_recovered_from_the_record(major: int) -> None:
     stores = three_stores()
     async with cluster(major, start=False) as primary:
@@ -142,7 +142,7 @@ async def test_linked_files_are_recovered_from_the_record(major: int) -> None:
 
 
 @pytest.mark.postgres15
-@pytest.mark.long
+@pytest.mark.slow
 async def test_options_of_rules_and_of_the_dsn_are_told_apart(tmp_path: Path) -> None:
     """PostgreSQL 15 of Debian has LDAP and Kerberos. It only parses these rules."""
     url = 'host all all 10.0.0.0/8 ldap ldapurl="ldaps://ldap.invalid/{}?uid?sub"\n'

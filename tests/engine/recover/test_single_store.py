@@ -8,7 +8,7 @@ from tests.support.sites.protect_process import commit_clients, site
 from threefold.kernel.lsn import Lsn
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_recovery_from_one_store_restores_its_content_and_reports_the_limits() -> None:
     async with site() as env:
         await env.protect()

@@ -65,8 +65,7 @@ async def test_a_past_copy_uses_no_index_whose_order_was_not_measured(recorded, 
     assert session.configure.called != uses_indexes
 
 
-@pytest.mark.long
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_moment_before_another_machine_was_protected_has_that_machines_order():
     async with site() as here:
         protecting = await here.protect()

@@ -62,7 +62,7 @@ async def write_segment(env: Site, at: int) -> None:
     await env.primary.sql("SELECT pg_switch_wal()")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_stolen_credentials_can_only_delete_the_last_minutes() -> None:
     async with site() as env:
         (env.home / "wrapped.key").touch(mode=0o600)
@@ -108,7 +108,7 @@ async def test_stolen_credentials_can_only_delete_the_last_minutes() -> None:
         assert last == 0
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_prune_waits_for_locks_and_needed_objects_stay_locked() -> None:
     async with site() as env:
         rules = '[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n'

@@ -140,7 +140,7 @@ async def test_an_early_target_needs_little_of_the_later_log() -> None:
                 assert await sql("SELECT count(*) FROM customer") == [(11,)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_recovery_follows_the_log_across_a_promotion() -> None:
     stores = three_stores()
     async with cluster(18) as primary:

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from tests.support.invariant import check_invariant
-from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
+from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.postgres.wal_log import KEEP_WAL, begin_log, flushed, wal_log
 from tests.support.processes import until
 from tests.support.sites.protect_process import site
@@ -50,7 +50,7 @@ async def _waits_for_checkpoint(primary):
     return bool(await primary.sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'CheckpointStart'"))
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_a_database_survives_until_the_commit_of_its_drop(major: int) -> None:
     stores = three_stores()
     async with cluster(major, settings=SETTINGS, all_databases=True) as primary:
@@ -106,7 +106,7 @@ async def test_the_record_after_a_position_is_found_without_reading_the_rest_of_
         assert await has_record_after(log, Lsn(in_the_zeros))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_server_that_skipped_a_drop_does_not_continue_the_log() -> None:
     """The leader compares only the last WAL before the fork, so more than that follows the drop's first record."""
     async with site(settings={"autovacuum": "off", "wal_writer_delay": "10ms"}) as here:
@@ -145,7 +145,7 @@ async def test_a_server_that_skipped_a_drop_does_not_continue_the_log() -> None:
             here.destroy_primary()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_move_a_dropped_tablespace_and_a_prepared_transaction_after_the_moment_leave_no_trace() -> None:
     stores = three_stores()
     async with cluster(18, settings=SETTINGS, all_databases=True) as primary:

@@ -13,8 +13,8 @@ from threefold.engine.recover.plan.targets import Latest
 from threefold.postgres.server import unlogged_sequences
 
 # The fault depends on the minor release, and the earlier one of version 15 has it.
-pytestmark = [pytest.mark.long, pytest.mark.postgres15, pytest.mark.usefixtures("earlier_postgresql_15")]
-_MAJORS = [15, pytest.param(18, marks=pytest.mark.extra)]
+pytestmark = [pytest.mark.slow, pytest.mark.postgres15, pytest.mark.usefixtures("earlier_postgresql_15")]
+_MAJORS = [15, 18]
 _TABLES = """CREATE UNLOGGED TABLE cache (id serial PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY (START 7));
 INSERT INTO cache DEFAULT VALUES"""
 
@@ -43,7 +43,6 @@ async def test_each_of_the_two_repairs_of_a_recovery_is_sufficient(major: int, m
                     await _check(Cluster(recovery.server, recovery.into), "postgres", "shop")
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("major", _MAJORS)
 async def test_a_promoted_standby_has_the_sequences(major: int) -> None:
     async with site(major) as here, running_standby(here) as standby:

@@ -67,7 +67,7 @@ async def _printed(here: Site, *arguments: str | Path, code: int = 0, config: Pa
     return process.output
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
     async with site(settings=ON_COMMAND_LINE) as here:
         home = here.home
@@ -117,8 +117,7 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
         assert [path.read_bytes() for path in home.glob("new/data.replaced/*/files/docs/offer")] == [b"latest"]
 
 
-@pytest.mark.long
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_return_to_an_earlier_time_abandons_the_later_files() -> None:
     async with site(settings=ON_COMMAND_LINE) as here:
         docs = here.home / "docs"
@@ -143,8 +142,8 @@ async def test_a_return_to_an_earlier_time_abandons_the_later_files() -> None:
         assert found_in(here.home / "ejected/files/docs") == found_in(here.home / "latest.files/docs")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("is_used", [False, pytest.param(True, marks=pytest.mark.extra)])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_used", [False, True])
 async def test_an_interrupted_recovery_notices_that_the_log_has_gone_on(is_used: bool) -> None:
     async with site(settings=ON_COMMAND_LINE) as here:
         home, data, port = here.home, here.home / "data", free_port()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, Cluster, cluster
+from tests.support.postgres.cluster import BOTH, Cluster, cluster
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import CLOCK, KEYRING, snapshot, three_stores
 from threefold.engine.snapshot.damaged_pages import read_damage
@@ -26,7 +26,7 @@ async def damage(primary: Cluster, relation: str, *blocks: int, dbname: str = "p
     return path
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_damaged_pages_are_named_with_their_tables(major: int) -> None:
     stores = three_stores()
     async with cluster(major, settings=QUIET) as primary:
@@ -64,7 +64,7 @@ async def test_damaged_pages_are_named_with_their_tables(major: int) -> None:
     assert named[paths[3]] == f"table pg_shdescription (file {paths[3]}, block 0)"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_status_shows_the_damage_until_a_snapshot_finds_it_gone() -> None:
     async with site(18, settings={**QUIET, "summarize_wal": "on", "client_min_messages": "error"}) as here:
         await here.protect()

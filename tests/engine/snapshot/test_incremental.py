@@ -158,7 +158,7 @@ async def test_a_truncated_table_ends_within_a_chunk_of_the_parent() -> None:
         assert taken.parent == first.summary.id
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_everything_is_read_when_the_parent_does_not_fit() -> None:
     change = "UPDATE t SET n = n + 1 WHERE i % 100 = 0"
     async with new_series(800) as series:
@@ -191,7 +191,7 @@ async def test_everything_is_read_when_the_parent_does_not_fit() -> None:
         assert "part of the log" in str((await series.after(change, part=1)).full_reason)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_files_of_a_lost_pack_are_read_again_and_a_new_key_reads_only_changes() -> None:
     async with new_series() as series:
         first = await series.after()
@@ -233,7 +233,7 @@ def random_change(rng: random.Random) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=pytest.mark.soak if seed else pytest.mark.long) for seed in range(8)]
+    "seed", [pytest.param(seed, marks=pytest.mark.soak if seed else pytest.mark.slow) for seed in range(8)]
 )
 async def test_random_workload(seed: int) -> None:
     rng = random.Random(seed)
@@ -251,7 +251,7 @@ async def test_random_workload(seed: int) -> None:
             assert (await series.after(*(each for _ in range(6) for each in random_change(rng)))).parent
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_snapshots_during_a_random_workload() -> None:
     rng = random.Random(1)
 
@@ -278,7 +278,7 @@ async def test_snapshots_during_a_random_workload() -> None:
         await series.after()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_table_of_two_segments() -> None:
     async with cluster(MAJOR, settings=SETTINGS | {"wal_keep_size": "0"}) as primary:
         series = Series(primary)
@@ -291,7 +291,7 @@ async def test_table_of_two_segments() -> None:
             assert (await series.after(*statements)).read < 30e6
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_commands_with_prune_repack_scrub_and_a_new_timeline() -> None:
     change = "UPDATE t SET n = n + 1 WHERE i % 800 = 0"
     async with site(MAJOR, wal_segment_size=SEGMENT) as env:
@@ -332,7 +332,7 @@ async def test_commands_with_prune_repack_scrub_and_a_new_timeline() -> None:
         assert (await env.done("snapshot", "--full"))["changes_since"] is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_inherited_packs_are_locked_and_a_past_copy_has_the_patches() -> None:
     async def prepare(env: Site) -> None:
         await env.primary.set(**SETTINGS)
@@ -355,7 +355,7 @@ async def test_inherited_packs_are_locked_and_a_past_copy_has_the_patches() -> N
         assert await here.sql(CONTENT) == expected
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_snapshot_fails_if_an_inherited_patch_is_deleted_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     async with new_series() as series:
         first = await series.manifest(await series.after())
@@ -374,7 +374,7 @@ async def test_a_snapshot_fails_if_an_inherited_patch_is_deleted_meanwhile(monke
         assert (await series.after()).parent == first.summary.id
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_changes_are_read_from_a_warm_standby_before_and_after_its_promotion() -> None:
     async with site(MAJOR, wal_segment_size=SEGMENT) as env, running_standby(env) as standby:
         dsn = f"host=127.0.0.1 port={standby.runner.place.port} user=admin dbname=postgres"

@@ -115,7 +115,7 @@ class _Store(MemoryStore):
 
 
 @virtual
-@pytest.mark.parametrize(("capacity", "packs"), [(12e6, 12), pytest.param(120e6, 80, marks=pytest.mark.extra)])
+@pytest.mark.parametrize(("capacity", "packs"), [(12e6, 12), pytest.param(120e6, 80, marks=pytest.mark.slow)])
 async def test_commits_do_not_queue_behind_a_snapshot(capacity: float, packs: int) -> None:
     filled, shared = _Link(capacity), _Link(capacity)
     assert await filled.snapshot(packs, enabled=False) / await shared.snapshot(packs) > 0.8
@@ -174,7 +174,7 @@ async def test_a_real_connection_is_measured_limited_and_released() -> None:
             assert limit(upload) == -1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_command_keeps_the_setting_unless_an_option_overrides_it() -> None:
     async with site() as env:
         await env.protect()

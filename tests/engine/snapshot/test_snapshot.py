@@ -61,8 +61,8 @@ async def test_second_snapshot_sends_only_changes_and_reuses_an_interrupted_one(
             assert await sql(COUNT) == await primary.sql(COUNT)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("fault", ["down", pytest.param("slow", marks=pytest.mark.extra)])
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["down", "slow"])
 async def test_store_that_is_down_or_slow_does_not_delay_a_snapshot(fault: str) -> None:
     stores = three_stores()
     if fault == "down":

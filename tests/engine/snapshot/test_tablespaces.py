@@ -16,7 +16,7 @@ async def _create_in_place(primary: Cluster) -> None:
     await primary.sql("CREATE TABLE kept TABLESPACE inside AS SELECT 7")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.postgres15
 async def test_an_omitted_tablespace_is_refused_until_it_is_dropped() -> None:
     stores = three_stores()
@@ -31,7 +31,7 @@ async def test_an_omitted_tablespace_is_refused_until_it_is_dropped() -> None:
         await snapshot(primary, stores)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("major", [16, 17, 18])
 async def test_later_versions_include_a_tablespace_in_place(major: int) -> None:
     stores = three_stores()

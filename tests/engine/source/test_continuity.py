@@ -12,8 +12,7 @@ from tests.support.postgres.managed import ROLES, SCHEMA, TIMEOUT_S, ManagedSite
 from tests.support.processes import until
 from threefold.postgres.server.process import Server
 
-pytestmark = pytest.mark.long
-_EXTRA = pytest.mark.extra
+pytestmark = pytest.mark.slow
 _SLOTS = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary"
 
 
@@ -21,9 +20,7 @@ async def _orders(managed: ManagedSite, item: str, number: int) -> None:
     await managed.migrate(f"INSERT INTO orders (item) SELECT '{item}' FROM generate_series(1, {number})")
 
 
-@pytest.mark.parametrize(
-    ("major", "new_orders"), [(18, 3000), pytest.param(18, 1, marks=_EXTRA), pytest.param(15, 3000, marks=_EXTRA)]
-)
+@pytest.mark.parametrize(("major", "new_orders"), [(18, 3000), (18, 1), (15, 3000)])
 async def test_a_source_that_went_back_in_time_gets_a_new_copy(major: int, new_orders: int) -> None:
     """With many new orders, the source has written past the copy's position, on the same timeline."""
     async with managed_site(major, major) as managed:
@@ -53,12 +50,8 @@ async def test_a_source_that_went_back_in_time_gets_a_new_copy(major: int, new_o
     ("statement", "running"),
     [
         ("SELECT pg_replication_slot_advance('{}', pg_current_wal_lsn())", True),
-        pytest.param("SELECT pg_replication_slot_advance('{}', pg_current_wal_lsn())", False, marks=_EXTRA),
-        pytest.param(
-            "SELECT pg_drop_replication_slot('{0}'), pg_create_logical_replication_slot('{0}', 'pgoutput')",
-            True,
-            marks=_EXTRA,
-        ),
+        ("SELECT pg_replication_slot_advance('{}', pg_current_wal_lsn())", False),
+        ("SELECT pg_drop_replication_slot('{0}'), pg_create_logical_replication_slot('{0}', 'pgoutput')", True),
     ],
 )
 async def test_changes_that_another_client_took_from_the_slot_are_loaded(statement: str, running: bool) -> None:
@@ -93,7 +86,6 @@ async def test_another_database_with_the_publication_does_not_replace_the_copy()
         assert "another database" in str(await managed.result("source", "check", code=3))
 
 
-@_EXTRA
 async def test_a_copy_of_an_earlier_release_is_followed_without_a_comparison() -> None:
     async with managed_site() as managed:
         await managed.result("source", "init")
@@ -106,7 +98,6 @@ async def test_a_copy_of_an_earlier_release_is_followed_without_a_comparison() -
         assert "comparing all tables" not in managed.follower.output
 
 
-@_EXTRA
 @pytest.mark.parametrize("major", [17, 18])
 async def test_the_copy_continues_from_a_fail_over_slot(major: int) -> None:
     async with managed_site(major, major) as managed:

@@ -14,7 +14,7 @@ from tests.support.postgres.managed import APP_PASSWORD, TIMEOUT_S, ManagedSite,
 from tests.support.waiting import delay, next_poll, until
 from threefold.engine.source.observation import _COMPLETE_AT
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 _AWAY_S = float(os.environ.get("SOURCE_AWAY_S", "0"))  # 3600 for a real hour
 _SLOTS = "SELECT slot_name FROM pg_replication_slots WHERE NOT temporary"
 
@@ -26,7 +26,6 @@ async def _until_rows(managed: ManagedSite, query: str, *, present: bool = True)
     await until(reached, query, TIMEOUT_S)
 
 
-@pytest.mark.extra
 async def test_a_migration_during_the_first_copy_does_not_wait_for_it() -> None:
     async with managed_site() as managed:
         # The check makes the loading of this table take longer than the migration waits.
@@ -91,7 +90,6 @@ async def test_a_dropped_slot_leaves_the_old_copy_until_the_new_one_is_complete(
         assert await managed.site.primary.sql("SELECT datname FROM pg_database WHERE datname ~ 'shop'") == [("shop",)]
 
 
-@pytest.mark.extra
 async def test_a_slot_that_exceeds_its_limit_is_replaced() -> None:
     async with managed_site() as managed:
         await managed.follow()
@@ -123,7 +121,6 @@ async def test_the_password_is_in_no_command_line_and_no_error() -> None:
         assert "password authentication failed" in (await managed.result("source", "init", code=1))["error"]
 
 
-@pytest.mark.extra
 async def test_a_subscriber_that_was_away_for_an_hour() -> None:
     """The backlog is that of an hour at five transactions a second, with a migration in the middle."""
     half_hour = "DO $$BEGIN FOR n IN 1..9000 LOOP INSERT INTO orders (item) VALUES (n); COMMIT; END LOOP; END$$"
@@ -183,7 +180,6 @@ async def test_comparisons_find_real_differences_only() -> None:
         await managed.check_equal()
 
 
-@pytest.mark.extra
 async def test_limits_are_named_and_the_application_keeps_working() -> None:
     async with managed_site() as managed:
         await managed.migrate(
@@ -250,7 +246,6 @@ async def test_a_planned_move_to_the_copy() -> None:
         assert await managed.migrate(f"SELECT pubname FROM pg_publication UNION {_SLOTS}") == []
 
 
-@pytest.mark.extra
 async def test_a_placeholder_row_does_not_exhaust_its_sequence() -> None:
     async with managed_site() as managed:
         await managed.migrate(f"INSERT INTO orders VALUES ({2**63 - 1}, 'none'), (DEFAULT, 'tea')")
@@ -260,7 +255,6 @@ async def test_a_placeholder_row_does_not_exhaust_its_sequence() -> None:
         assert await as_application(managed.site.primary, insert) == [(1002,)]
 
 
-@pytest.mark.extra
 async def test_the_slot_of_a_lost_copy_is_removed() -> None:
     async with managed_site() as managed:
         await managed.result("source", "init")

@@ -21,7 +21,7 @@ async def _release(managed: ManagedSite, release: str) -> None:
         await managed.migrate(transaction)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize(("major", "synchronous"), [(18, True), (18, False), (15, True)])
 async def test_each_release_is_followed(major: int, synchronous: bool) -> None:
     """With a synchronous copy, a migration is invisible on the source until the copy has applied its rows."""
@@ -40,7 +40,7 @@ async def test_each_release_is_followed(major: int, synchronous: bool) -> None:
         assert await managed.on_copy("TABLE threefold_source.unapplied") == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.postgres15
 async def test_all_releases_are_followed_at_once_from_an_older_version() -> None:
     async with managed_site(15, 18) as managed:
@@ -55,7 +55,7 @@ async def test_all_releases_are_followed_at_once_from_an_older_version() -> None
         await managed.check_equal()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.soak) for each in range(2, 6))])
 async def test_kill_at_any_statement(seed: int) -> None:
     """The process is killed after a random number of its statements, in the first copy and in migrations."""
@@ -86,7 +86,7 @@ async def test_kill_at_any_statement(seed: int) -> None:
         await managed.check_equal()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_change_that_fails_stops_with_its_statement() -> None:
     async with managed_site() as managed:
         managed.configure('exclude_schemas = ["provider"]', interval="200ms")
@@ -104,7 +104,7 @@ async def test_a_change_that_fails_stops_with_its_statement() -> None:
         await managed.check_equal()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_rows_around_a_migration_apply_exactly_once_without_a_reload() -> None:
     async with managed_site() as managed:
         await managed.migrate(
@@ -124,7 +124,7 @@ async def test_rows_around_a_migration_apply_exactly_once_without_a_reload() -> 
         assert "table loaded" not in managed.follower.output
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("case", _UNUSUAL, ids=lambda case: case.splitlines()[0][3:])
 async def test_unusual_schemas(case: str) -> None:
     async with managed_site() as managed:
@@ -160,7 +160,7 @@ def _random_change(chance: random.Random) -> str:
     )
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 6))])
 async def test_random_migrations(seed: int) -> None:
     chance = random.Random(seed)
@@ -176,7 +176,7 @@ async def test_random_migrations(seed: int) -> None:
             await managed.check_equal()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("major", [18, pytest.param(15, marks=pytest.mark.postgres15)])
 async def test_properties_that_the_dump_has_no_object_for(major: int) -> None:
     async with managed_site(major, major) as managed:

@@ -19,7 +19,7 @@ from tests.support.sites.upgrading import Build, empty_cluster, pg_upgrade
 from tests.support.waiting import until
 from threefold.postgres.server.process import Server
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def _status(managed: ManagedSite, protection: str) -> dict[str, Any]:
@@ -33,7 +33,6 @@ async def _status(managed: ManagedSite, protection: str) -> dict[str, Any]:
     return seen[-1]
 
 
-@pytest.mark.extra
 async def test_a_direct_worker_confirms_nothing_beyond_the_stores() -> None:
     async with managed_site(protected=True) as managed:
         copy = managed.site.primary
@@ -65,7 +64,6 @@ async def test_a_direct_worker_confirms_nothing_beyond_the_stores() -> None:
         await managed.check_equal()
 
 
-@pytest.mark.extra
 async def test_a_follower_without_a_relay_ends_a_worker_that_waits() -> None:
     """A worker that still waited would confirm when its postmaster is killed."""
     async with managed_site(protected=True) as managed:
@@ -83,7 +81,6 @@ async def test_a_follower_without_a_relay_ends_a_worker_that_waits() -> None:
         await managed.stays_unconfirmed(position)
 
 
-@pytest.mark.extra
 async def test_the_draas_server_reports_a_dead_follower() -> None:
     with webhook() as hook:
         async with managed_site(protected=True, sections=f'[alerts]\nwebhook = "{hook.url}"\ndelay = "1s"') as managed:
@@ -129,7 +126,6 @@ async def test_a_recovered_copy_leaves_the_slot_alone() -> None:
         await managed.check_equal()
 
 
-@pytest.mark.extra
 @pytest.mark.usefixtures("earlier_postgresql_15")
 async def test_the_copy_is_made_again_after_pg_upgrade() -> None:
     async with managed_site(15, 15, protected=True) as managed:

@@ -32,7 +32,7 @@ async def test_a_change_applies_only_to_the_row_that_its_key_identifies() -> Non
         assert await server.sql("SELECT a::text FROM t ORDER BY 1") == [("1.0",), ("1.00",)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("major", [18, 15, 17])
 async def test_keys_with_generated_columns_and_other_publications(major: int) -> None:
     async with managed_site(major, major) as managed:
@@ -70,7 +70,7 @@ async def test_keys_with_generated_columns_and_other_publications(major: int) ->
         assert "gone" in copy.run("pg_dump", copy.dsn(user="shop", password=APP_PASSWORD, dbname="shop")).stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_check_refuses_a_schema_that_init_cannot_create() -> None:
     async with managed_site() as managed:
         for release in RELEASES:

@@ -18,8 +18,7 @@ from threefold.engine.source.relay.server import Relay
 from threefold.engine.source.session import on_copy
 from threefold.kernel.clock import SystemClock
 
-pytestmark = pytest.mark.long
-_EXTRA = pytest.mark.extra
+pytestmark = pytest.mark.slow
 _MANY = "DO $$BEGIN FOR n IN 1..300 LOOP INSERT INTO orders (item) VALUES (n); COMMIT; END LOOP; END$$"
 _WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query ~ 'emit_message'"
 
@@ -30,7 +29,7 @@ async def _until_orders(managed: ManagedSite, count: int) -> None:
 
 @pytest.mark.parametrize(
     ("major", "fault"),
-    [(18, "postmaster"), pytest.param(18, "cancel", marks=_EXTRA), pytest.param(15, "follower", marks=_EXTRA)],
+    [(18, "postmaster"), (18, "cancel"), (15, "follower")],
 )
 async def test_the_slot_keeps_every_change_that_the_stores_lack(major: int, fault: str) -> None:
     async with managed_site(major, major, protected=True) as managed:
@@ -90,7 +89,6 @@ async def test_commits_with_zero_loss_wait_together_and_outlast_a_stop_of_the_fo
         assert "comparing all tables" not in managed.follower.output
 
 
-@_EXTRA
 async def test_wal_without_published_changes_is_confirmed_without_the_stores() -> None:
     async with managed_site(protected=True) as managed:
         await managed.follow()

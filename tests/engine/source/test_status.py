@@ -12,7 +12,7 @@ from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.postgres.managed import STANDBY_NAME, TIMEOUT_S, managed_site
 from tests.support.processes import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def _allow_other_standby_names(copy: Cluster) -> None:
@@ -121,7 +121,6 @@ async def test_a_copy_whose_disk_went_back_in_time_is_repaired_before_it_counts(
         assert "went back in time" in str((await managed.result("source", "promote", "--force"))["warnings"])
 
 
-@pytest.mark.extra
 async def test_a_restart_needs_no_comparison_if_the_slot_is_not_ahead() -> None:
     async with managed_site() as managed:
         copy = managed.site.primary

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, cluster, folder
+from tests.support.postgres.cluster import BOTH, cluster, folder
 from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.sites.warm_standby import (
     fence_log,
@@ -33,7 +33,7 @@ from threefold.postgres.wal.record_search import WholeRecord, find_records
 from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE, tablespace_oid
 from threefold.postgres.wal.timeline import History
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 MB = 2**20
 # The primary removes its WAL as soon as the log has it.
@@ -95,7 +95,7 @@ async def recycle_wal(env: Site) -> None:
         await env.primary.sql("CHECKPOINT")
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_recycled_wal_is_read_from_the_log(major: int) -> None:
     async with site(major, settings=WITHOUT_WAL_KEEPING) as env, running_standby(env) as standby:
         await env.protect()

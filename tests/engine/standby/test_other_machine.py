@@ -25,7 +25,7 @@ from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.server import single_user
 from threefold.postgres.server.process import Server
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 NO_WAIT = {"synchronous_standby_names": ""}
 
 
@@ -66,7 +66,6 @@ async def test_a_standby_reports_the_other_order_and_rebuilds_before_it_admits_c
         assert machine_faults(standby.data_dir) == []
 
 
-@pytest.mark.extra
 async def test_a_repeated_promotion_leaves_none_of_its_settings_on_the_primary():
     async with site() as env, running_standby(env) as standby:
         await move_to_other_machine(env.primary)
@@ -88,7 +87,6 @@ async def test_a_repeated_promotion_leaves_none_of_its_settings_on_the_primary()
         assert await cluster_of(standby).sql(query) == []
 
 
-@pytest.mark.extra
 async def test_a_switch_checks_the_indexes_if_the_list_of_databases_is_unknown(monkeypatch):
     async with site() as env, running_standby(env) as standby:
         await move_to_other_machine(env.primary)
@@ -108,7 +106,6 @@ async def test_a_switch_checks_the_indexes_if_the_list_of_databases_is_unknown(m
         ]
 
 
-@pytest.mark.extra
 async def test_a_switch_waits_for_a_locale_of_the_agents_own_database(monkeypatch):
     async with site() as env, running_standby(env) as standby:
         await move_to_other_machine(env.primary)
@@ -134,7 +131,6 @@ async def test_a_switch_waits_for_a_locale_of_the_agents_own_database(monkeypatc
         assert await missed_logins(cluster_of(standby)) == 0
 
 
-@pytest.mark.extra
 async def test_a_database_that_is_newer_than_the_record_is_checked_in_a_switch():
     async with site() as env, running_standby(env) as standby:
         await move_to_other_machine(env.primary)
@@ -154,7 +150,6 @@ async def test_a_database_that_is_newer_than_the_record_is_checked_in_a_switch()
         ]
 
 
-@pytest.mark.extra
 async def test_the_past_copy_finds_the_rows_that_its_indexes_would_miss():
     async def prepare(here):
         await move_to_other_machine(here.primary)
@@ -173,7 +168,6 @@ async def test_the_past_copy_finds_the_rows_that_its_indexes_would_miss():
         assert await here.sql("SELECT count(*), sum(visits) FROM users") == [(2000, 0)]
 
 
-@pytest.mark.extra
 async def test_nodes_that_sort_differently_are_named():
     async with cluster(18, all_databases=True) as one, cluster(18, all_databases=True) as two:
         ports = one.server.port, two.server.port
@@ -186,7 +180,6 @@ async def test_nodes_that_sort_differently_are_named():
         assert f"differently on 127.0.0.1:{ports[0]} than on 127.0.0.1:{ports[1]}" in reason.text
 
 
-@pytest.mark.extra
 async def test_a_cluster_in_sql_ascii_is_checked_and_protected():
     async with site(settings={"fsync": "on"}) as env:
         await env.primary.sql(

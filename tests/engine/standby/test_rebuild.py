@@ -8,7 +8,7 @@ from signal import SIGSTOP
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, Cluster
+from tests.support.postgres.cluster import BOTH, Cluster
 from tests.support.sites.protect_process import SYNC, Site, site
 from tests.support.sites.warm_standby import (
     fence_log,
@@ -23,7 +23,7 @@ from tests.support.waiting import HANG_S, until
 from threefold.engine.standby.feed import ForeignCopy
 from threefold.kernel.errors import Refused
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 _CHECKPOINTER = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'"
 _BACKUP = "SELECT FROM pg_stat_progress_basebackup"
@@ -36,7 +36,7 @@ def _configure(env: Site, port: int) -> None:
         file.write(f'\n[recovery]\nsite = "recovery"\nstandby = "warm"\nlisten = "127.0.0.1:{port}"\n')
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_old_primary_is_rebuilt_without_its_unconfirmed_changes(major: int) -> None:
     async with site(major, settings={"autovacuum": "off"}) as env, running_standby(env) as standby:
         await env.protect()
@@ -147,8 +147,7 @@ async def _crash_during(env: Site, standby, snapshot):
     return await running
 
 
-@pytest.mark.extra
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_snapshot_of_the_standby_can_be_restored_and_the_primary_replaces_a_lost_standby(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:
         _configure(env, standby.runner.place.port)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.ports import free_port
-from tests.support.postgres.cluster import BOTH_IN_TURN, QUICK, Cluster, cluster
+from tests.support.postgres.cluster import BOTH, QUICK, Cluster, cluster
 from tests.support.sites.recovery import (
     CLOCK,
     COUNT,
@@ -40,7 +40,7 @@ def server_on(into: Path, primary: Cluster, **settings: str) -> Cluster:
     return Cluster(Server(primary.server.binaries, into, free_port(), settings=QUICK | settings), primary.folder)
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_the_replica_replays_the_log_and_then_streams(major: int) -> None:
     stores = three_stores()
     async with cluster(major) as primary:
@@ -64,7 +64,7 @@ async def test_the_replica_replays_the_log_and_then_streams(major: int) -> None:
             made.server.kill()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_server_that_does_not_continue_the_log_is_refused_before_the_restore() -> None:
     stores = three_stores()
     async with cluster(18) as primary, cluster(18) as twin, cluster(18, fresh=True) as other:
@@ -87,7 +87,7 @@ async def test_a_server_that_does_not_continue_the_log_is_refused_before_the_res
         assert not into.exists()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_tablespaces_have_the_primarys_paths_and_never_its_files() -> None:
     stores = three_stores()
     async with cluster(18) as primary:

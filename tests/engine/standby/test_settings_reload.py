@@ -10,7 +10,7 @@ from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.waiting import HANG_S
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_agent_reloads_valid_settings_and_ignores_invalid_ones() -> None:
     async with two_sites() as sites:
         config = sites.here.config

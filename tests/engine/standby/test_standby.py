@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN
+from tests.support.postgres.cluster import BOTH
 from tests.support.sites.protect_process import SYNC, CommitClients, site, until
 from tests.support.sites.warm_standby import (
     cluster_of,
@@ -34,7 +34,7 @@ async def _feed_changes_no_settings(standby: Standby) -> bool:
     return not streaming and settings.stat().st_mtime_ns == written_at
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_standby_follows_and_is_promoted_without_loss(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:
         await env.protect()
@@ -77,7 +77,7 @@ async def test_standby_follows_and_is_promoted_without_loss(major: int) -> None:
         assert await query_standby(standby, "SELECT name FROM pg_settings WHERE pending_restart") == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_standby_ahead_of_the_log_is_promoted_to_an_unused_timeline() -> None:
     """Unconfirmed changes may survive. No timeline number is used twice, and protection continues afterwards."""
     async with site(18) as env, running_standby(env) as standby:
@@ -121,7 +121,7 @@ async def test_standby_ahead_of_the_log_is_promoted_to_an_unused_timeline() -> N
         assert end > promoted.at
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_running_standby_is_continued_by_the_next_agent() -> None:
     """The agent's process ends, but PostgreSQL keeps running, and the next agent finds it."""
     async with site(18) as env, running_standby(env) as standby, env.parts() as parts:
@@ -142,7 +142,7 @@ async def test_running_standby_is_continued_by_the_next_agent() -> None:
         await next_one.runner.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_interrupted_restore_with_damaged_files_is_repeated() -> None:
     """After a power failure, files may have their full length without their content, including PG_VERSION."""
     async with site(18) as env, running_standby(env) as standby, env.parts() as parts:

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN
+from tests.support.postgres.cluster import BOTH
 from tests.support.sites import warm_standby
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.sites.two_sites import AWAY, two_sites
@@ -27,7 +27,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import discard_event
 from threefold.postgres.server.folders import links
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 class Kept:
@@ -68,7 +68,7 @@ async def _create_tablespace(env: Site, name: str) -> Path:
     return folder
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_new_tablespaces_stay_in_the_folders_of_the_standby(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:
         await env.protect()
@@ -105,7 +105,6 @@ async def test_new_tablespaces_stay_in_the_folders_of_the_standby(major: int) ->
         await _create_tablespace(env, "promoted")
 
 
-@pytest.mark.extra
 async def test_stopped_replay_is_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(standby_server, "_RESUME_INTERVAL_S", 0.2)
     async with site(18) as env, running_standby(env) as standby:
@@ -192,7 +191,6 @@ async def test_unfinished_standby_cannot_start(monkeypatch: pytest.MonkeyPatch) 
             await standby.server.start()
 
 
-@pytest.mark.extra
 async def test_faults_and_differences_of_a_standby_are_reported() -> None:
     archive = {"archive_mode": "on", "archive_command": "cp %p /nonexistent/archive/%f"}
     async with two_sites(settings=archive) as sites:

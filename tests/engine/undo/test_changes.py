@@ -17,7 +17,7 @@ from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import NoProgress
 
-OLD = [pytest.mark.postgres15, pytest.mark.long]
+OLD = [pytest.mark.postgres15, pytest.mark.slow]
 TOASTED = "(SELECT string_agg(md5(i::text), '') FROM generate_series(1, 500) i)"
 
 
@@ -96,7 +96,7 @@ async def test_counts_order_and_filters(major) -> None:
     ("major", "compression"),
     [
         (18, "pglz"),
-        pytest.param(18, "off", marks=pytest.mark.long),
+        pytest.param(18, "off", marks=pytest.mark.slow),
         *(pytest.param(15, each, marks=OLD) for each in ("lz4", "zstd")),
     ],
 )
@@ -185,7 +185,7 @@ async def test_insert_that_lost_a_race_does_not_count() -> None:
         assert _counts(await listed()) == [(winner, ("public.t", 1, 0, 0, False))]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_other_databases() -> None:
     async with _server(18, "CREATE DATABASE shop", all_databases=True) as (primary, listed):
         await commit(primary, _table("t", 5), "shop")
@@ -204,7 +204,7 @@ async def test_other_databases() -> None:
         assert "GRANT CONNECT" in (await listed()).notes[0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_hint_fits_the_cause_of_a_failed_connection() -> None:
     async with cluster(18, start=False) as primary:
         rules = "host postgres all 127.0.0.1/32 scram-sha-256\nhost shpo all 127.0.0.1/32 trust\nlocal all all trust\n"

@@ -30,7 +30,7 @@ from threefold_crm.sql.migrate import migrate
 from threefold_crm.wiring.server import crm_set, edge_migrations
 from threefold_crm.wiring.stored_erasures import StoredErasures
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 CONTACTS, QUERIES = RECORD_TYPES["contacts"], RECORD_TYPES["queries"]
 DELETE_CASES = ";".join(
     f"DELETE FROM crm.{name}" for name in ("attachments", "blobs", "tasks", "interactions", "queries")

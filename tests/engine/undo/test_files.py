@@ -19,7 +19,7 @@ from threefold.engine.undo.results import RestoreRequest
 from threefold.engine.undo.write import gone_files
 from threefold.kernel.errors import ThreefoldError
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -46,7 +46,7 @@ async def _play(engine: harness.Engine, seeds: Iterable[int]) -> Counter[str]:
     return seen
 
 
-@pytest.mark.parametrize("first", sampled(range(0, HISTORIES, BATCH), quick=0, long=1))
+@pytest.mark.parametrize("first", sampled(range(0, HISTORIES, BATCH), quick=0, slow=1))
 async def test_no_newer_value_is_lost(engine, first) -> None:
     engine.client.execute("VACUUM")  # temporary tables leave dead rows in the catalog
     seen = await _play(engine, range(first, first + BATCH))
@@ -57,7 +57,7 @@ async def test_no_newer_value_is_lost(engine, first) -> None:
         assert seen[outcome], outcome
 
 
-@pytest.mark.parametrize("first", sampled(range(0, 500, 50), quick=0, long=1))
+@pytest.mark.parametrize("first", sampled(range(0, 500, 50), quick=0, slow=1))
 async def test_changed_keys_are_undone_exactly_or_reported(engine, first) -> None:
     exact = [await play_key_changes(engine, seed) for seed in range(first, first + 50)]
     assert exact.count(True) >= 2 * exact.count(False)
@@ -82,7 +82,7 @@ async def test_single_seeds(engine) -> None:
         (harness.skip_updates, "composite_keys", "damage is not undone"),
     ],
 )
-@pytest.mark.long
+@pytest.mark.slow
 async def test_broken_merge_fails_the_same_check(engine, monkeypatch, break_merge, schema, finding) -> None:
     break_merge(monkeypatch)
     with pytest.raises(InvariantViolation, match=finding):

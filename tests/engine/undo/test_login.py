@@ -37,7 +37,7 @@ from threefold.engine.undo.web.jobs import JobRunner
 from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.kernel.errors import BadInput, Refused
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 SUMMARY = "5 customers, 40 related rows"
 
 
@@ -180,7 +180,6 @@ async def test_a_typed_login_serves_one_preview_and_its_apply_and_expires(here, 
             await service.close()
 
 
-@pytest.mark.extra
 async def test_a_role_that_is_admitted_only_to_its_own_database():
     async def prepare(site):
         await site.primary.sql(

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH_IN_TURN
+from tests.support.postgres.cluster import BOTH
 from tests.support.undo.site import SILENT, records_site
 from threefold.engine.recover.snapshot import preparation
 from threefold.engine.undo.catalog import read_catalog
@@ -16,7 +16,7 @@ from threefold.engine.undo.live_view import LiveView, read_login
 from threefold.engine.undo.past import selection
 from threefold.engine.undo.session import LiveDatabase
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 PLAIN = ["small", "parent", "rewritten", "moved", "emptied", "dropped", "followed"]
 LONG = "(SELECT string_agg(md5(n::text), '') FROM generate_series(1, 300) n)"  # stored in TOAST
@@ -46,7 +46,7 @@ async def prepare(site):
         template.execute(table("inherited"))
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
 async def running(request):
     settings = {"full_page_writes": "off", "allow_in_place_tablespaces": "on"}
     settings |= {"summarize_wal": "on"} if request.param >= 17 else {}
@@ -93,7 +93,7 @@ async def test_an_undo_restores_its_tables_once_and_the_kept_copy_grows(here, re
     [
         ("rewritten", "DELETE FROM rewritten", "VACUUM FULL rewritten, pg_class, pg_index"),
         ("emptied", "TRUNCATE emptied", "SELECT"),
-        pytest.param("moved", "DELETE FROM moved", "ALTER TABLE moved SET TABLESPACE space", marks=pytest.mark.extra),
+        ("moved", "DELETE FROM moved", "ALTER TABLE moved SET TABLESPACE space"),
     ],
 )
 async def test_rows_return_from_files_that_the_live_table_has_replaced(here, name, wrong, later):
@@ -116,14 +116,12 @@ async def test_each_question_fetches_what_it_did_not_expect(here, monkeypatch):
     assert [each.action for each in versions] == ["existed", "deleted"]
 
 
-@pytest.mark.extra
 async def test_a_question_that_keeps_missing_tables_gets_them_all(here, monkeypatch, restores):
     monkeypatch.setattr(LiveView, "files_of_tables", AsyncMock(return_value=frozenset()))
     assert (await here.records.find(SILENT, "in small", await here.now())).rows
     assert restores.call_count == 4
 
 
-@pytest.mark.extra
 async def test_a_catalog_that_was_taken_for_a_table_is_fetched(here, monkeypatch):
     ((file,),) = await here.sql("SELECT pg_relation_filenode('pg_trigger')")
     monkeypatch.setattr(selection, "_user_files", AsyncMock(return_value={file}))
@@ -131,7 +129,7 @@ async def test_a_catalog_that_was_taken_for_a_table_is_fetched(here, monkeypatch
     assert await is_restored(here, "pg_trigger")
 
 
-@pytest.mark.parametrize("strategy", ["file_copy", pytest.param("wal_log", marks=pytest.mark.extra)])
+@pytest.mark.parametrize("strategy", ["file_copy", "wal_log"])
 async def test_a_new_database_has_the_rows_of_its_template(here, strategy):
     await here.sql(f"CREATE DATABASE {strategy} STRATEGY {strategy}")
     await here.sql(f"ALTER DATABASE {strategy} SET TABLESPACE space")

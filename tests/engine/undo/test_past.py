@@ -14,7 +14,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH, BOTH_IN_TURN, SUPERUSER
+from tests.support.postgres.cluster import BOTH, SUPERUSER
 from tests.support.processes import has_ended
 from tests.support.undo.site import SILENT, records_site, transaction_id
 from tests.support.waiting import until
@@ -23,7 +23,7 @@ from threefold.engine.undo.session import Session
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.parsing.time_text import iso
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 
 def own_folder(site, name):
@@ -40,7 +40,7 @@ async def reach_outside(site):
     await site.primary.set(restore_command=f"touch {space}/reached; false", primary_conninfo=f"host={space}")
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
 async def here(request):
     async with records_site(request.param, prepare=reach_outside, wal_segment_size=2**20) as running:
         yield running
@@ -80,7 +80,7 @@ async def test_a_tablespace_that_is_newer_than_the_snapshot_stays_untouched(here
     assert await here.sql("TABLE moved") == [(1,)]
 
 
-@pytest.mark.parametrize(("major", "megabytes"), [(18, 64), pytest.param(15, 1024, marks=pytest.mark.extra)])
+@pytest.mark.parametrize(("major", "megabytes"), [(18, 64), (15, 1024)])
 async def test_the_copy_opens_on_an_unusual_server(major, megabytes):
     """Large segments, and more replication origins than PostgreSQL allows by default."""
     origins = "max_active_replication_origins" if major >= 18 else "max_replication_slots"
@@ -293,7 +293,7 @@ async def test_find_scans_a_large_table_in_parallel_and_folds_only_texts(here):
     assert (match.key, "Parallel Seq Scan" in plan, plan.count("lower(")) == ("1199", True, 1)
 
 
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.parametrize("major", BOTH)
 async def test_a_snapshot_during_many_subtransactions_is_replaced_by_an_older_one_or_reported(major):
     writers = []
 
@@ -315,7 +315,6 @@ async def test_a_snapshot_during_many_subtransactions_is_replaced_by_an_older_on
         assert (await here.undo(wrong)).rows_written == 70
 
 
-@pytest.mark.extra
 async def test_a_slow_replay_is_awaited(here):
     await here.records.release()
     start = PastCopy._start

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 import pytest_asyncio
 
-from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
+from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.processes import until
 from tests.support.undo.counter_cases import counter_cases
 from tests.support.undo.engine import SETTINGS, Choice, open_engine
@@ -22,14 +22,14 @@ WRITTEN = read_cases("rule", "constraints", "triggers", "side_effects", "values"
 CASES = [
     *(case for case in WRITTEN if case.min_major == 15),
     *counter_cases(quick=True),
-    *(pytest.param(case, marks=pytest.mark.long) for case in counter_cases(quick=False)),
+    *(pytest.param(case, marks=pytest.mark.slow) for case in counter_cases(quick=False)),
 ]
 EACH_KIND = {"t": "updated_back=1 inserted_back=1 removed=1"}
 TWO_ROWS = "CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, 'a'), (2, 'b')"
 KEYS = pytest.mark.parametrize("key", ["PRIMARY KEY", ""], ids=["key", "keyless"])
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
 async def engine(request):
     async with cluster(request.param, settings=SETTINGS, all_databases=True) as primary, open_engine(primary) as opened:
         yield opened
@@ -71,7 +71,7 @@ async def test_every_built_in_type_and_its_array(engine, key) -> None:
     await play(engine, _case_with_columns(built_in_types(engine.client), key))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @KEYS
 @pytest.mark.parametrize("width", [250, 700])
 async def test_wide_table(engine, key, width) -> None:

@@ -9,7 +9,7 @@ from tests.support.postgres.cluster import BOTH
 from tests.support.undo.schema_cases import play, read_cases
 from tests.support.undo.whole_command import protected_site
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.extra]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)

@@ -10,7 +10,7 @@ import pytest
 from tests.support.undo.history import History, create_schemas
 from tests.support.undo.whole_command import protected_site
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(

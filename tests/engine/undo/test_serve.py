@@ -32,7 +32,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.ui.web.undo.backend import RecordsBackend
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 ONE_DATABASE = ("--database", "postgres")
 
 

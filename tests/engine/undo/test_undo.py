@@ -12,19 +12,19 @@ import pytest
 import pytest_asyncio
 
 from tests.support import ROOT
-from tests.support.postgres.cluster import BOTH_IN_TURN, cluster
+from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.postgres.wal_log import commit
 from tests.support.undo.site import SILENT, counts, records_site, transaction_id
 from tests.support.waiting import until
 from threefold.cli.records.view import write_report
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError, Unavailable
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 HOWTO = ROOT / "docs/howto/take-back-a-wrong-change.md"
 ORIGINAL = [(1, "a"), (2, "b"), (3, "c")]
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH_IN_TURN)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
 async def shared(request):
     async with records_site(request.param, settings={"max_prepared_transactions": "2"}) as running:
         yield running

@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import psycopg
 import pytest
 
-from tests.support.postgres.cluster import BOTH_IN_TURN
+from tests.support.postgres.cluster import BOTH
 from tests.support.postgres.suspended import without_background_writer
 from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
@@ -110,8 +110,8 @@ async def _text(env: Site, *arguments: str) -> str:
     return process.output
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("major", BOTH_IN_TURN)
+@pytest.mark.slow
+@pytest.mark.parametrize("major", BOTH)
 async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> None:
     async with site(major) as env:
         await _prepare(env, receiver)
@@ -149,7 +149,7 @@ async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> Non
         await _status_shows(env, "Mass changes of records are not watched", f"threefold records undo {xids[3]}")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_an_undo_is_marked_and_an_unreadable_catalog_is_reported(receiver) -> None:
     async with site() as env:
         await _prepare(env, receiver)
@@ -167,7 +167,7 @@ async def test_an_undo_is_marked_and_an_unreadable_catalog_is_reported(receiver)
         assert watcher.output.count("cannot read table names") == 1
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_only_a_change_after_the_first_snapshot_is_offered_for_undo(receiver) -> None:
     async with site() as env:
         await _prepare(env, receiver)
@@ -181,7 +181,7 @@ async def test_only_a_change_after_the_first_snapshot_is_offered_for_undo(receiv
         assert offers == [(early, False), (late, True)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_no_alert_is_lost_in_a_kill_or_an_outage(receiver) -> None:
     async with site() as env:
         await _prepare(env, receiver)
@@ -217,7 +217,7 @@ async def test_no_alert_is_lost_in_a_kill_or_an_outage(receiver) -> None:
         assert (await receiver.alerts(3, watcher))[2]["transaction"] == last
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_watcher_follows_a_new_timeline_and_a_new_part(receiver) -> None:
     async with site() as env:
         protecting = await _prepare(env, receiver)
@@ -249,7 +249,7 @@ async def test_watcher_follows_a_new_timeline_and_a_new_part(receiver) -> None:
         assert (earlier["rows"], earlier["command"], newest["rows"]) == (3000, "", 100)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_follower_reads_only_new_entries() -> None:
     async with site(settings={"autovacuum": "off"}) as env:
         await env.protect()

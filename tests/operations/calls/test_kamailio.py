@@ -20,7 +20,7 @@ from threefold.operations.calls.switch_record import CallRecord
 from threefold_crm.demo.sip import Call
 from threefold_crm.demo.telephone import KamailioSystem
 
-pytestmark = [needs_kamailio, pytest.mark.long]
+pytestmark = [needs_kamailio, pytest.mark.slow]
 RING_S = 20.0  # on a busy machine
 
 

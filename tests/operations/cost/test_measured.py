@@ -55,7 +55,7 @@ async def stored_record(env: Site, verb: str) -> TrafficRecord:
         return await read_record(parts.stores, verb, parts.keyring)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_request_counts_match_wire() -> None:
     async with site() as env:
         with ExitStack() as stack:
@@ -95,7 +95,7 @@ async def test_request_counts_match_wire() -> None:
                 )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_costs_are_estimated_from_one_minute_of_protection() -> None:
     async with site() as env:
         env.configure(more='\n[recovery]\nsite = "away"\n')
@@ -124,7 +124,7 @@ async def test_costs_are_estimated_from_one_minute_of_protection() -> None:
         assert error["error"] == f"cannot read {env.home / 'none.toml'}: no such file or directory"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_each_page_of_a_listing_counts_as_a_request() -> None:
     async with site() as env:
         with FaultProxy(env.stores["S1"].port) as proxy:

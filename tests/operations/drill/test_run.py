@@ -52,7 +52,7 @@ from threefold.operations.offsite_plan.stored_entries import StoredEntries
 from threefold.operations.offsite_plan.timeline import Entry
 from threefold.storage.vault.chunk_store import Vault
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 # Python may be installed in a folder that only root can read.
 IMPORTS = (
     "import os, _strptime, encodings.idna, importlib.readers; "
@@ -260,7 +260,6 @@ async def test_a_drill_ends_before_the_disk_is_full(here):
     assert (result["failure"]["step"], "full disk would harm" in result["failure"]["reason"]) == ("application", True)
 
 
-@pytest.mark.extra
 async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tablespaces_alone(here):
     account = here.primary.server.account
     for name in ("in_snapshot", "in_log"):
@@ -285,7 +284,6 @@ async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tables
     assert "this machine cannot restrict it" in result["isolation"]["not_covered"][-1]
 
 
-@pytest.mark.extra
 async def test_a_certificate_of_production_fails_the_drill_where_all_clients_need_it():
     async with site(15) as here:
         data = here.primary.server.data_dir

@@ -12,7 +12,7 @@ from tests.support.sites.attachments import SETTINGS, WAITS, attach, protect_fil
 from tests.support.sites.drill_site import begin, command, configure, drill, finished, lines, psql
 from tests.support.sites.protect_process import site
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 SETS = f'{SETTINGS}[[files]]\nname = "key"\npath = "secret.key"\n[[files]]\nname = "themes"\npath = "themes"\n'
 
 

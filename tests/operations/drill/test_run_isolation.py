@@ -26,7 +26,7 @@ from threefold.operations.offsite_plan.copies import Position
 from threefold.operations.offsite_plan.stored_plan import Reading, StoredPlan
 from threefold_crm.wiring import server as crm
 
-pytestmark = [pytest.mark.long, pytest.mark.postgres15]
+pytestmark = [pytest.mark.slow, pytest.mark.postgres15]
 TCP = ("subscription", "foreign server", "dblink", "job", "program", "smtp", "webhook")
 USES = (
     "SELECT * FROM stock",

@@ -7,10 +7,9 @@ import pytest
 from tests.support.postgres.managed import managed_site
 from tests.support.sites.drill_site import command, drill, psql
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.extra
 async def test_the_application_writes_in_the_copy_of_a_managed_database():
     async with managed_site(protected=True) as managed:
         here = managed.site

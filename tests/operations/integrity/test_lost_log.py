@@ -22,8 +22,7 @@ async def _delete_segments(here):
             await store.delete([key for key in await here.objects(name) if key.startswith(WAL)])
 
 
-@pytest.mark.long
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("lose", [_lose_files, _delete_segments])
 async def test_the_database_is_stored_again_after_the_loss_of_its_log(lose) -> None:
     async with site() as here:

@@ -12,7 +12,7 @@ from tests.support.waiting import until
 from threefold.assembly.bootstrap.files import set_stores
 from threefold.storage.stores.store import list_keys
 
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 
 
 def losses(status):

@@ -10,7 +10,7 @@ from tests.support.sites.protect_process import Site, site, until
 from threefold.operations.monitoring.fault_beacons import read_entries
 from threefold.operations.monitoring.store_access import StoreAccess
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def _until_stored(here: Site, *pending: tuple[str, ...]) -> None:
@@ -25,7 +25,6 @@ async def _until_stored(here: Site, *pending: tuple[str, ...]) -> None:
         await until(stored, f"entries {pending}", WAIT_S, lambda: str(set(entries)))
 
 
-@pytest.mark.extra
 async def test_one_message_for_each_beginning_and_end(tmp_path) -> None:
     with mail_server(tmp_path) as mailbox, webhook() as hook:
         async with site() as here:

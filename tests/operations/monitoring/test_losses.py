@@ -42,7 +42,7 @@ def _tables(loss: dict) -> dict[tuple[str, str], int]:
     return {(each["database"], each["table"]): each["inserted"] for each in loss["tables"]}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_loss_is_reported_and_recoverable_until_it_is_accepted() -> None:
     with webhook() as hook:
         async with site() as here:
@@ -85,7 +85,7 @@ async def test_a_loss_is_reported_and_recoverable_until_it_is_accepted() -> None
             await answers(protecting, "/metrics", 200, 'threefold_losses_undecided{system="crm"} 0.0')
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
 async def test_the_alert_and_the_snapshot_outlast_a_restart_and_prune() -> None:
     async with site() as here:
@@ -118,7 +118,7 @@ async def test_the_alert_and_the_snapshot_outlast_a_restart_and_prune() -> None:
             assert (await here.done("store", "scrub"))["findings"] == []
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("major", [pytest.param(15, marks=pytest.mark.postgres15), 18])
 async def test_each_kind_of_transaction_is_counted(major: int) -> None:
     async with site(major, settings={"max_prepared_transactions": "5"}) as here:
@@ -170,7 +170,7 @@ async def test_each_kind_of_transaction_is_counted(major: int) -> None:
         }
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_rolled_back_work_and_maintenance_are_no_loss() -> None:
     async with site() as here:
         protecting, sql = await here.protect(), here.primary.sql
@@ -186,7 +186,7 @@ async def test_rolled_back_work_and_maintenance_are_no_loss() -> None:
         await here.status_when(lambda status: status["protection"] == "protected")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_an_older_copy_on_the_same_timeline_is_a_loss() -> None:
     async with site() as here:
         protecting = await here.protect()
@@ -199,7 +199,7 @@ async def test_an_older_copy_on_the_same_timeline_is_a_loss() -> None:
         assert (loss["transactions"], loss["exact"], _tables(loss)) == (1, True, {("postgres", "public.notes"): 1})
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_recovery_to_a_chosen_moment_is_decided_and_an_unreadable_count_is_unknown() -> None:
     async with site() as here:
         protecting = await here.protect()

@@ -91,7 +91,7 @@ def test_gotify_needs_a_certificate_that_the_system_trusts_and_its_token(tmp_pat
     assert server.messages == [{"title": ALERT.subject, "message": TEXT, "priority": 10}]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_a_real_ntfy_server_publishes_each_kind_with_each_login(tmp_path: Path) -> None:
     with ntfy(tmp_path) as server:
         with pytest.raises(Unavailable, match=r"^HTTP status 403: this login may not write there$"):

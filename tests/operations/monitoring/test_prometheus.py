@@ -37,8 +37,7 @@ def _reference() -> str:
     return (HOW_TO.parents[1] / "reference/metrics.md").read_text()
 
 
-@pytest.mark.long
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_each_alert_fires_and_resolves_and_each_panel_has_data() -> None:
     with webhook() as hook, small_disk(200) as disk:
         async with two_sites(policy="manual", protected=False) as sites, managed_site() as managed:

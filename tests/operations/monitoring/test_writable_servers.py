@@ -21,7 +21,7 @@ def _add_first_host(here: Site, port: int) -> None:
     here.config.write_text(text)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
 async def test_a_second_writable_server_is_critical() -> None:
     async with site() as here:
@@ -53,7 +53,7 @@ async def test_a_second_writable_server_is_critical() -> None:
             await until(lambda: messages()[-1]["event"] == "fault_ended", "end of the fault")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_status_measures_the_primary_while_the_first_host_hangs() -> None:
     async with site() as here:
         await here.protect()

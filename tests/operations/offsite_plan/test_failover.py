@@ -12,7 +12,7 @@ from tests.support.sites.offsite_plan import calls_section, crm_section, serve, 
 from tests.support.sites.protect_process import until
 from tests.support.sites.two_sites import AWAY, HOME, two_sites
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def steps(status: Any) -> list[tuple[int, str]]:
@@ -20,7 +20,6 @@ def steps(status: Any) -> list[tuple[int, str]]:
     return [(entry["data"]["number"], entry["data"]["step"]) for entry in entries]
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("policy", ["confirm", "automatic"])
 async def test_a_failed_site_opens_one_incident_and_moves_the_calls(policy: str) -> None:
     with webhook() as hook:

@@ -23,7 +23,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.operations.offsite_plan.stored_plan import read_plan
 from threefold_crm.readiness.incidents import incidents
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def texts(status: Any, kind: str) -> list[str]:
@@ -240,7 +240,6 @@ async def test_access_needs_the_current_link_and_tls_and_incidents_need_no_crm(t
         assert "could not be moved" in (await new.post(f"/incidents/{incident}/calls", to="second")).words
 
 
-@pytest.mark.extra
 async def test_the_server_behind_a_proxy_follows_the_replacement_of_a_store() -> None:
     async with site() as here:
         more = '[plan]\nbehind_proxy = true\npublic_url = "https://plan.example.com"\n'

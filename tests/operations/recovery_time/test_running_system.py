@@ -32,7 +32,7 @@ async def printed(here: Site, *arguments: str) -> str:
     return process.output
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_leader_takes_a_snapshot_when_the_log_exceeds_the_limit():
     async with site(18) as here:
         here.configure(more=ONE_SECOND)
@@ -47,7 +47,7 @@ async def test_the_leader_takes_a_snapshot_when_the_log_exceeds_the_limit():
         assert status["recovery_estimate"]["log_too_long"] is False
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_failed_snapshot_is_reported_and_repeated_and_commits_go_on():
     async with site(18) as here:
         here.configure(more=ONE_SECOND)
@@ -68,7 +68,7 @@ async def test_a_failed_snapshot_is_reported_and_repeated_and_commits_go_on():
         await leader.wait_for_output("snapshot taken for max_replay")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_console_and_the_metrics(tmp_path):
     async with site(18) as here:
         configure(here, more='[snapshot]\nmax_replay = "off"\n[alerts]\nrefresh = "1s"\n')

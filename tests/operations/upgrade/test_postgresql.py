@@ -63,7 +63,7 @@ def _options_in(error: dict[str, Any]) -> list[str]:
     return str(error["hint"]).split()[2:6]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newest() -> None:
     async with site(15) as here:
         build, nowhere = Build(here), ("recover", "--into", here.home / "nothing")
@@ -125,7 +125,7 @@ async def test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newe
         assert "apt install postgresql-15" in missing["hint"]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_going_back_before_and_after_the_acceptance() -> None:
     async with site(15) as here:
         build, old = Build(here), here.primary
@@ -159,7 +159,7 @@ async def test_going_back_before_and_after_the_acceptance() -> None:
         assert await _recovered(here, "--to", upgraded) == (18, ["stayed", "in 18"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_an_upgraded_copy_that_lacks_one_commit_is_refused() -> None:
     async with site(15) as here:
         build, real, home = Build(here), here.primary, folder("tf-rehearsal-")
@@ -181,7 +181,7 @@ async def test_an_upgraded_copy_that_lacks_one_commit_is_refused() -> None:
         assert "an older copy" in (await build.run("upgrade", "accept", "--no-wait", code=3))["error"]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.postgres15
 async def test_another_minor_release_continues_the_log() -> None:
     other = find_binaries(15, Path("/usr/lib/postgresql/15/bin"))
@@ -218,7 +218,7 @@ async def _until_paused(sites: TwoSites) -> None:
     await until(paused, "a paused agent", 60, sites.output)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_agent_waits_during_the_upgrade_and_then_fails_over_to_the_new_version() -> None:
     async with two_sites(15, policy="automatic") as sites:
         here, build = sites.here, Build(sites.here)
@@ -246,7 +246,7 @@ async def test_the_agent_waits_during_the_upgrade_and_then_fails_over_to_the_new
         await clients.check_commits()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_an_agent_that_missed_the_upgrade_does_not_promote_its_old_standby() -> None:
     async with two_sites(15) as sites:
         here, build = sites.here, Build(sites.here)
@@ -261,7 +261,7 @@ async def test_an_agent_that_missed_the_upgrade_does_not_promote_its_old_standby
         assert await sites.cluster(AWAY).sql("SELECT note FROM notes") == [("in 18",)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_upgrade_at_the_second_site_and_failback_over_the_old_cluster() -> None:
     async with two_sites(15) as sites:
         here, build = sites.here, Build(sites.here)
@@ -302,7 +302,7 @@ async def _replace_third_store(here: Site, more: str) -> Process:
     return protect
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_keys_stores_locks_and_exports_cover_both_versions() -> None:
     async with site(15) as here:
         build, locks, passphrase = Build(here), '[locks]\nperiod = "1d"', here.home / "passphrase"
@@ -340,7 +340,7 @@ async def test_keys_stores_locks_and_exports_cover_both_versions() -> None:
         assert await _recovered(here, "--passphrase-file", passphrase, "--to", before) == (15, ["first"])
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_records_prune_and_a_damaged_log_after_the_upgrade() -> None:
     async with site(15) as here:
         build = Build(here)
@@ -382,7 +382,7 @@ async def test_records_prune_and_a_damaged_log_after_the_upgrade() -> None:
         assert await _recovered(here, "--to", snapshots[0]["stop"]) == (18, ["kept"])
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_fence_takes_no_wal_from_the_standby_of_another_system() -> None:
     """After going back, the standby of the upgraded cluster is ahead of the log, on a timeline of the same number."""
     async with two_sites(15) as sites, sites.here.parts() as parts:

@@ -18,8 +18,7 @@ _ORDERS = list(permutations(("stores", "sentinel", "protect")))
 
 
 def _order(order: tuple[str, ...]) -> Any:
-    mark = pytest.mark.long if order == _ORDERS[-1] else pytest.mark.extra
-    return pytest.param(order, marks=mark, id="-".join(order))
+    return pytest.param(order, marks=pytest.mark.slow, id="-".join(order))
 
 
 async def _unregistered(build: Build) -> set[str]:
@@ -79,7 +78,7 @@ async def test_rolling_upgrade_loses_nothing_and_holds_new_formats_back(order: t
         await clients.check_commits()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_leader_is_forgotten_only_after_its_end() -> None:
     async with site() as here:
         build, name = Build(here), f"protect@{socket.gethostname()}"
@@ -91,7 +90,7 @@ async def test_the_leader_is_forgotten_only_after_its_end() -> None:
         await build.run("upgrade", "forget", name)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_new_part_waits_until_an_old_process_is_forgotten() -> None:
     async with site(settings={"wal_keep_size": "0"}) as here:
         old, new = Build(here, earlier_build(RELEASED, here.home)), Build(here)
@@ -118,7 +117,7 @@ async def test_a_new_part_waits_until_an_old_process_is_forgotten() -> None:
         await protect.wait_for_output("a new part of the log began")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_released_agent_cannot_be_paused_and_fails_over_among_new_processes() -> None:
     async with two_sites(policy="automatic") as sites:
         here = sites.here

@@ -86,7 +86,7 @@ async def test_a_repack_does_not_use_the_last_room() -> None:
     assert set(system.packs()) == before
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_the_protection_resumes_after_a_prune_of_three_full_stores(restarts: bool) -> None:
     with ExitStack() as disks:

@@ -62,7 +62,7 @@ async def stop(protecting: Process) -> None:
     await protecting.ended()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_rotated_key_and_recovery_from_stores_with_shares_or_passphrase() -> None:
     async with site_with_wrapped_key() as env:
         old_file = (env.home / "master.key").read_bytes()
@@ -145,7 +145,7 @@ async def test_rotated_key_and_recovery_from_stores_with_shares_or_passphrase() 
         assert await env.primary.sql("SELECT count(*) FROM before_it") == [(1,)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_new_passphrase_and_new_shares_for_the_same_key() -> None:
     async with site_with_wrapped_key() as env:
         await stop(await env.protect())
@@ -186,7 +186,7 @@ def _without_key_file(env: Site, phrase: str) -> dict[str, str]:
     return {"THREEFOLD_PASSPHRASE": phrase}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_rotation_fails_while_a_store_is_down_and_can_be_continued() -> None:
     async with site_with_wrapped_key() as env:
         await stop(await env.protect())
@@ -213,7 +213,7 @@ async def test_rotation_fails_while_a_store_is_down_and_can_be_continued() -> No
         assert "if this host failed, the key could be lost" in error["error"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_secrets_are_not_in_logs_errors_process_arguments_or_core_dumps() -> None:
     with core_dumps_enabled():
         await _check_secrets()
@@ -302,7 +302,7 @@ def recorded_arguments() -> Iterator[set[str]]:
 
 
 @pytest.mark.parametrize("damaged", [b"{", b'"digest"'])
-@pytest.mark.long
+@pytest.mark.slow
 async def test_damaged_wrapped_key_is_distinguished_from_a_wrong_passphrase(damaged: bytes) -> None:
     async with site_with_wrapped_key() as env:
         await stop(await env.protect())

@@ -18,7 +18,7 @@ from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def store_wrapped_key(env: Site) -> None:
@@ -107,7 +107,6 @@ class RecoveryHost:
         return process
 
 
-@pytest.mark.extra
 async def test_rotation_with_a_warm_standby_and_a_switch_in_each_direction() -> None:
     async with two_sites(protected=False) as sites:
         store_wrapped_key(sites.here)
@@ -165,7 +164,6 @@ async def test_rotation_with_a_warm_standby_and_a_switch_in_each_direction() -> 
         await clients.check_commits()
 
 
-@pytest.mark.extra
 async def test_host_without_the_new_key_stops_with_an_error_and_can_fail_over_once_it_has_it() -> None:
     async with two_sites(protected=False) as sites:
         store_wrapped_key(sites.here)
@@ -198,7 +196,6 @@ async def test_host_without_the_new_key_stops_with_an_error_and_can_fail_over_on
             await clients.check_commits()
 
 
-@pytest.mark.extra
 async def test_store_replacement_and_key_rotation_in_turn() -> None:
     async with site() as env:
         store_wrapped_key(env)

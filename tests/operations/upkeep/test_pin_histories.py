@@ -85,7 +85,7 @@ class History:
             assert not any(each.is_single for each in catalogue.summaries[-2:])
 
 
-@pytest.mark.parametrize("seed", sampled(list(range(40)), quick=1, long=2))
+@pytest.mark.parametrize("seed", sampled(list(range(40)), quick=1, slow=2))
 async def test_pins_and_kept_copies_are_whole_on_any_two_stores(seed: int) -> None:
     here = History(await history(_FIRST_DAYS), seed)
     for _ in range(_STEPS):

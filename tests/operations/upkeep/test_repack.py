@@ -333,7 +333,7 @@ async def test_concurrent_repacks_keep_all_snapshots_and_leave_one_revision() ->
 
 
 @pytest.mark.parametrize("later", [0, 2])
-@pytest.mark.parametrize("first", [3, *(pytest.param(n, marks=pytest.mark.extra) for n in range(26, 164, 23))])
+@pytest.mark.parametrize("first", [3, *(pytest.param(n, marks=pytest.mark.slow) for n in range(26, 164, 23))])
 async def test_a_repack_that_is_killed_at_any_request_damages_nothing_and_is_continued(first: int, later: int) -> None:
     """The first prune rewrites and marks packs. The second one, ``later`` days after it, deletes them."""
     killed = 0

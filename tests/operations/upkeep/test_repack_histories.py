@@ -92,7 +92,7 @@ async def _holds(history: tuple[str, list[Step]], seed: int, grace: int) -> None
     await here.check_restores(NAMES)
 
 
-@pytest.mark.parametrize("examples", sampled([3, 10, 40, 120], quick=1, long=1))
+@pytest.mark.parametrize("examples", sampled([3, 10, 40, 120], quick=1, slow=1))
 def test_every_kept_snapshot_restores_from_any_two_stores(examples: int) -> None:
     @given(histories, st.integers(0, 2**16), st.sampled_from([0, 0, 24]))
     @settings(max_examples=examples, deadline=None)

@@ -56,7 +56,7 @@ def _can_open(body: bytes, opener: wrapped_keys.Opener) -> bool:
         return False
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_locked_old_copy_is_deleted_after_its_lock_ends() -> None:
     world = LockedSystem(timedelta(days=8))
     await world.day(0)

@@ -44,7 +44,7 @@ def damage(folder: Path) -> int:
     return count
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_scrub_finds_and_repairs_damaged_objects_while_clients_commit() -> None:
     async with site() as env:
         await env.protect()
@@ -76,7 +76,7 @@ async def store_status(env: Site) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_missing_objects_of_one_store_are_repaired_with_a_rate_limit() -> None:
     async with site() as env:
         protecting = await env.protect()
@@ -93,7 +93,7 @@ async def test_missing_objects_of_one_store_are_repaired_with_a_rate_limit() -> 
         assert await env.objects("S3") == whole
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_mostly_unused_packs_are_repacked_while_prunes_are_killed() -> None:
     chance = random.Random(11)
     async with site() as env:
@@ -148,7 +148,7 @@ async def test_mostly_unused_packs_are_repacked_while_prunes_are_killed() -> Non
         assert rows == 30000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_prune_with_a_running_server_deletes_nothing_that_is_needed() -> None:
     async with site() as env:
         env.configure(more='[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n')

@@ -164,7 +164,7 @@ def slot_object(key: str, kind: ObjectKind = ObjectKind.SEAL, log: int = LOG) ->
     return Codec(KEYRING, log).encode(Header(kind, epoch, slot, "0" * 32)).body
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_every_mix_of_markers_and_versions_ends_as_before_the_attack(
     system: System, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -202,7 +202,7 @@ async def test_every_mix_of_markers_and_versions_ends_as_before_the_attack(
     assert system.bucket.versions(system.prefix) == restored
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_an_interrupted_run_leaves_no_voting_store_and_no_snapshot_without_its_packs(
     system: System, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -227,7 +227,7 @@ async def test_an_interrupted_run_leaves_no_voting_store_and_no_snapshot_without
     assert system.visible() == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_policies_of_the_manual_pass_the_test_of_locks(system: System) -> None:
     store = open_store(system.bucket.config(system.prefix, KEY))
     try:
@@ -237,7 +237,7 @@ async def test_the_policies_of_the_manual_pass_the_test_of_locks(system: System)
     assert (proof.locked, proof.hides) == (True, True), proof
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_hidden_last_entry_is_noticed(system: System) -> None:
     before = await system.live(days=1)
     system.delete(last := max(key for key in before if key.startswith("log/")))
@@ -245,7 +245,7 @@ async def test_a_hidden_last_entry_is_noticed(system: System) -> None:
     assert (await system.unhide()).restored == [last]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_unreadable_versions_of_an_attacker_block_nothing(system: System) -> None:
     system.begin()
     before, false = system.visible(), [object_keys.slot_key(1, 0), object_keys.segment_key(1, 0)]
@@ -260,7 +260,7 @@ async def test_unreadable_versions_of_an_attacker_block_nothing(system: System) 
     assert (await system.unhide()).restored == ["format"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_replaced_passphrase_stays_replaced(system: System) -> None:
     system.begin()
     second = object_keys.wrapped_key(KEYRING.key_id, "00000002")
@@ -278,7 +278,7 @@ async def test_a_replaced_passphrase_stays_replaced(system: System) -> None:
     assert system.visible() == {"format": FORMAT.encode(), second: new}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_locked_object_comes_back_although_a_prune_has_named_it(system: System) -> None:
     system.begin()
     keys = [f"documents/settings/{name}" for name in ("pruned", "spared")]
@@ -293,7 +293,7 @@ async def test_a_locked_object_comes_back_although_a_prune_has_named_it(system: 
     assert (done.restored, done.hidden) == (keys[1:], [intent.key])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_false_claims_are_hidden_or_the_missing_permission_is_named(system: System) -> None:
     system.begin()
     system.put(object_keys.epoch_key(1), claim := json.dumps({"writer": "a"}).encode())
@@ -308,7 +308,7 @@ async def test_false_claims_are_hidden_or_the_missing_permission_is_named(system
     assert (await system.unhide(key=ADMINISTRATOR)).hidden == [false]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_policy_that_permits_only_creates_is_enough(system: System, monkeypatch: pytest.MonkeyPatch) -> None:
     """SeaweedFS lacks the condition of the manual's policy, so the client gets AWS's answer from here."""
     send = S3Locks.send
@@ -325,7 +325,7 @@ async def test_a_policy_that_permits_only_creates_is_enough(system: System, monk
     assert system.visible()[FIRST_KEY] == WRAPPED
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_wrong_and_outdated_keys_hide_nothing(system: System) -> None:
     system.begin()
     newer = KEYRING.followed_by(bytes(32)).activated()
@@ -341,7 +341,7 @@ async def test_wrong_and_outdated_keys_hide_nothing(system: System) -> None:
     assert system.visible() == before
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_since_chooses_the_newer_of_two_logs_and_restores_waiting_requests(system: System) -> None:
     system.begin()
     slot, done, waiting = object_keys.slot_key(1, 0), "intake/done", "intake/waiting"
@@ -360,7 +360,7 @@ async def test_since_chooses_the_newer_of_two_logs_and_restores_waiting_requests
     assert system.visible() == before
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_short_bundles_of_a_spared_store_come_back(system: System) -> None:
     data = StoredData()
     await initialize_stores(data.stores)

@@ -17,7 +17,7 @@ from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
 from threefold.postgres.wal.layout import segment_name
 
-OLD = [pytest.mark.postgres15, pytest.mark.long]
+OLD = [pytest.mark.postgres15, pytest.mark.slow]
 
 
 def _numbers(pattern: str, text: str) -> list[int]:
@@ -90,7 +90,7 @@ def _counted(batch) -> list:
     ("major", "segment_mb", "compression", "level"),
     [
         (18, 1, "pglz", "logical"),
-        pytest.param(18, 16, "off", "replica", marks=pytest.mark.long),
+        pytest.param(18, 16, "off", "replica", marks=pytest.mark.slow),
         pytest.param(15, 1, "off", "replica", marks=OLD),
         pytest.param(15, 1, "lz4", "logical", marks=OLD),
     ],

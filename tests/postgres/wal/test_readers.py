@@ -16,7 +16,7 @@ from tests.support import ROOT
 HAS_COMPILER = shutil.which("cc") and Path(sysconfig.get_path("include"), "Python.h").exists()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not HAS_COMPILER, reason="needs a C compiler and Python's headers")
 def test_edited_source_replaces_the_compiled_module(tmp_path) -> None:
     package = tmp_path / "src/threefold"

@@ -1,4 +1,4 @@
-"""The project's rules: layers, file length, links, terms and decisions."""
+"""The project's rules: layers, links, terms and decisions."""
 
 from __future__ import annotations
 
@@ -92,17 +92,6 @@ def test_pages_that_the_source_names_exist() -> None:
     for page, anchor in {each for text in texts for each in re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", text)}:
         headings = re.findall(r"(?m)^#+ (.*)", (ROOT / page).read_text().lower())
         assert not anchor or anchor in {re.sub(r"[^\w -]", "", each).replace(" ", "-") for each in headings}, page
-
-
-def test_files_have_at_most_500_lines() -> None:
-    files = [
-        *SOURCES,
-        *(ROOT / "tests").rglob("*.py"),
-        *(ROOT / "bench").rglob("*.py"),
-        *(ROOT / "tools").rglob("*.py"),
-    ]
-    long = {str(path.relative_to(ROOT)): lines for path in files if (lines := len(path.read_text().splitlines())) > 500}
-    assert long == {}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

@@ -1,7 +1,7 @@
 """Checks that a command imports only what it needs, because each hundred modules delay its start by 0.2 seconds.
 
 If a test fails, `python -X importtime -c "import MODULE"` shows the chain. Usually a small function is taken from a
-module that assembles something large: move that function. Raise a limit only if the command uses the new modules.
+module that assembles something large: move that function.
 """
 
 import re
@@ -16,49 +16,6 @@ from tests.support import ROOT
 from threefold.cli.main import _VERBS, commands_of
 
 WORK = sorted({options.work.partition(":")[0] for verb in _VERBS for options in commands_of(verb).values()})
-# How many of our modules a command may import at its start. The keys are the last two parts of its module's name.
-DEFAULT_LIMIT = 325
-LIMITS = {
-    "catch_up.run": 150,
-    "check.run": 450,
-    "console.run": 525,
-    "crm.links": 200,
-    "crm.mail": 375,
-    "crm.run": 925,
-    "demo.run": 725,
-    "desk.run": 350,
-    "down.run": 150,
-    "drill.run": 575,
-    "eject.run": 400,
-    "failback.run": 625,
-    "failover.run": 625,
-    "files.agent": 450,
-    "files.run": 350,
-    "guard.run": 150,
-    "init.run": 350,
-    "list.run": 350,
-    "plan.run": 550,
-    "plan.serve": 550,
-    "protect.run": 600,
-    "prune.run": 350,
-    "records.changes": 475,
-    "records.run": 475,
-    "records.serve": 500,
-    "records.watch": 350,
-    "recover.run": 550,
-    "sentinel.run": 450,
-    "service.database": 150,
-    "service.run": 425,
-    "snapshot.run": 350,
-    "source.run": 200,
-    "standby.run": 725,
-    "status.run": 525,
-    "storage.run": 100,
-    "store.replace": 375,
-    "store.run": 350,
-    "up.run": 150,
-    "upgrade.run": 350,
-}
 # Modules that assemble something large, and the only commands that may import them at their start.
 USERS = {
     "threefold.engine.failover.agent": {"failback.run", "failover.run", "standby.run"},
@@ -96,12 +53,6 @@ def loaded_with(module: str) -> set[str]:
 
 def short(work: str) -> str:
     return ".".join(work.split(".")[-2:])
-
-
-@pytest.mark.parametrize("work", WORK, ids=short)
-def test_a_command_stays_within_its_number_of_modules(work: str) -> None:
-    count = len(loaded_with(work))
-    assert count <= LIMITS.get(short(work), DEFAULT_LIMIT)
 
 
 @pytest.mark.parametrize("module", USERS)

@@ -25,7 +25,7 @@ def test_the_settings_of_the_page_are_valid() -> None:
 
 
 @needs_kamailio
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_switch_calls(tmp_path: Path) -> None:
     async with own() as (here, shell), kamailio(tmp_path) as system:
 

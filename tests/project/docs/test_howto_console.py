@@ -12,7 +12,7 @@ from tests.support.docs.terminal import terminal
 from tests.support.ports import free_port
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_printed_link_opens_the_console_while_no_store_runs() -> None:
     async with terminal() as shell:
         assert (await shell.run(f"threefold init crm --port {free_port(10)}")).code == 0

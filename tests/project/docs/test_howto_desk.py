@@ -31,7 +31,7 @@ async def protect_shop(today: Day, more: str = "") -> None:
     await today.protect_site(queries=QUERIES + more)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_day_with_queries_of_the_settings() -> None:
     async with day() as today:
         await protect_shop(today)
@@ -55,7 +55,7 @@ async def check_that_the_key_only_feeds(today: Day) -> None:
     assert await today.here.primary.sql(right, dbname="acme") == [(False,)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_day_with_odoo_and_then_the_loss_of_the_desk() -> None:
     async with day() as today:
         odoo = Odoo(today.shell.home)
@@ -95,7 +95,7 @@ async def sell(session: Session) -> None:
     await session.call("sale.order", "action_confirm", [order])
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_schedule_feeds_and_reports_what_it_holds_back() -> None:
     async with day() as today:
         await protect_shop(today, 'every = "2s"\n')

@@ -13,7 +13,7 @@ from tests.support.processes import until
 from tests.support.sites.two_sites import AWAY, HOME, THIRD, TwoSites, two_sites
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_fail_over_and_fail_back() -> None:
     async with two_sites(more='process_gone = "1s"') as sites, _terminal(sites) as shell:
         over = Guide("docs/howto/fail-over.md", shell, {"THIRD": THIRD})

@@ -13,7 +13,7 @@ from tests.support.waiting import Polls
 PAGE = "docs/howto/protect-files.md"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_deleted_file_is_found_and_restored() -> None:
     (settings,) = (block.text for block in blocks(PAGE) if block.text.lstrip().startswith("[[files]]"))
     async with own() as (here, shell):

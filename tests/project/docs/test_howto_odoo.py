@@ -24,7 +24,7 @@ ONLY_THIS_MACHINE = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
 ATTACHMENTS = "SELECT id, checksum FROM ir_attachment WHERE store_fname IS NOT NULL"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_odoo_comes_back_with_every_attachment_of_every_database() -> None:
     async with (
         site(MAJOR, settings={"fsync": "on", "max_connections": "60"}) as here,

@@ -17,7 +17,7 @@ from tests.support.waiting import until
 from threefold.engine.health.applications import Application, presets
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_remedy_covers_all_databases_and_keeps_the_earlier_versions() -> None:
     async with application() as (here, shell, _):
         primary, filestore, settings = here.primary, shell.home / "srv/filestore", shell.home / "dr/threefold.toml"

@@ -16,7 +16,7 @@ STREAMING = '"streaming"'
 _BUCKETS = ("S1", "S2")
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_leave() -> None:
     """The system has two buckets and a folder as its stores, a mix that no other page has."""
     async with application() as (here, shell, words):
@@ -34,7 +34,7 @@ async def test_leave() -> None:
         assert await here.primary.sql("SELECT FROM pg_replication_slots") == []
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_protect_an_existing_postgresql() -> None:
     page = "docs/howto/protect-an-existing-postgresql.md"
     role, admits, waits = (block.text for block in blocks(page) if block.language in {"sql", "text"})
@@ -66,7 +66,7 @@ async def test_protect_an_existing_postgresql() -> None:
         assert await protect.interrupt() == 0
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_second_server_and_other_stores() -> None:
     async with own() as (here, shell):
         lost = here.stores["S2"]
@@ -113,7 +113,7 @@ async def _replace(here: Site, shell: Terminal, protect: Typed) -> None:
     await guide.run(code=3)  # there is nothing to abandon any more
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_store_on_a_disk_of_ones_own() -> None:
     async with terminal() as shell:
         guide = Guide("docs/howto/stores/own.md", shell, {"0.0.0.0:9101": f"127.0.0.1:{free_port()}"})
@@ -127,7 +127,7 @@ async def test_a_store_on_a_disk_of_ones_own() -> None:
         assert await server.interrupt() == 0
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_many_systems() -> None:
     async with own() as (here, shell):
         (shell.home / "crm.toml").symlink_to(here.config)

@@ -21,7 +21,7 @@ def test_the_settings_of_the_page_are_valid() -> None:
     assert Plan(**tomllib.loads(block.text)["plan"]).url() == "https://plan.example.com:8443"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_keep_the_plan_at_hand() -> None:
     async with (
         plan_site(f'[plan]\nlisten = "127.0.0.1:{free_port()}"\n') as here,

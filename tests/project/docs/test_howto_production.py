@@ -13,7 +13,7 @@ from tests.support.waiting import until
 from threefold.postgres.server.process import Server
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_clone_takes_over_and_the_original_goes_back() -> None:
     async with application() as (here, shell, words):
         for scheme, store in zip(("s3", "gs", "az"), here.stores.values(), strict=True):

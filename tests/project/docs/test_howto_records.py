@@ -12,7 +12,7 @@ from tests.support.undo.site import records_site
 PAGE = "docs/howto/take-back-a-wrong-change.md"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_take_back_a_wrong_change() -> None:
     async with records_site() as here, terminal() as shell:
         await here.sql("""CREATE TABLE customers (id int PRIMARY KEY, name text, city text);

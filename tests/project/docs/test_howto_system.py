@@ -43,7 +43,7 @@ class System:
         shutil.rmtree(place)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_pages_about_a_running_system() -> None:
     async with terminal() as shell:
         words = {"init crm": f"init crm --port {free_port(10)}", "threefold up": f"TZ={midday_zone()} threefold up"}

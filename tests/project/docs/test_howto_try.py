@@ -16,13 +16,13 @@ from threefold.setup.home import Home
 PAGE = "docs/howto/try-it-out.md"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_demo_prints_what_the_page_shows() -> None:
     async with terminal() as shell:
         await Guide(f"{PAGE}#1-watch-the-demo", shell, {"make demo": "threefold demo"}).run(within=900)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_trial_system_survives_each_failure() -> None:
     """The guide compares each command's output with the page."""
     async with terminal() as shell:

@@ -18,7 +18,7 @@ from tests.support.sites.protect_process import commit_clients, site, until
 from tests.support.sites.upgrading import Build, write_settings
 from threefold.postgres.server.process import Server
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("earlier_postgresql_15")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("earlier_postgresql_15")]
 
 
 async def _metrics_become(address: str, state: str) -> None:
@@ -31,7 +31,6 @@ async def _metrics_become(address: str, state: str) -> None:
     await until(reported, f"{state} in the metrics", 60)
 
 
-@pytest.mark.extra
 async def test_minor_and_major_upgrade() -> None:
     async with site(15) as here, terminal(THREEFOLD_CONFIG=str(here.config), **here.environment()) as shell:
         old, build = here.primary.server, Build(here)

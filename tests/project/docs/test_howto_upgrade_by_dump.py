@@ -14,7 +14,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, binaries
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.extra, pytest.mark.postgres15]
+pytestmark = [pytest.mark.slow, pytest.mark.postgres15]
 
 
 async def _done(shell: Terminal, command: str) -> str:

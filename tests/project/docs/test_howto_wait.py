@@ -12,7 +12,7 @@ from threefold.assembly.settings.sections import load
 from threefold.workflows.guard_process import guard_pid, stop_guard
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_limit_the_wait() -> None:
     page = "docs/howto/limit-the-wait.md"
     (setting,) = (block.text for block in blocks(page) if block.language == "toml")

@@ -27,7 +27,7 @@ UNION SELECT 'function ' || proname, '' FROM pg_proc
 UNION SELECT 'publication ' || pubname, '' FROM pg_publication"""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_readme_protects_and_recovers_an_application() -> None:
     async with application() as (here, shell, words):
         for scheme, store in zip(("s3", "gs", "az"), here.stores.values(), strict=True):
@@ -68,7 +68,7 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         await guide.rest()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_the_urls_of_the_readme_work_unchanged(tmp_path: Path) -> None:
     """Emulators answer for the providers' host names. The site and Azure are lost."""
     with emulated_clouds(tmp_path) as providers:

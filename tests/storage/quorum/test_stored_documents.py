@@ -20,7 +20,7 @@ async def has_document(env: Site, name: str) -> bool:
         return isinstance(await parts.all_stores[name].read(f"documents/drills/{NAME}"), bytes)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_documents_outlive_the_released_tools_a_lost_store_and_a_replacement(tmp_path: Path) -> None:
     async with site() as env:
         released, this = Build(env, earlier_build(RELEASED, tmp_path)), Build(env)

@@ -101,7 +101,7 @@ async def test_a_take_over_accepts_a_gap_only_within_the_declared_window(window:
         await _end_after_take_over(_log(window, 3 + window, lost=3))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", [RELEASED, "900c2b04"])
 def test_a_released_version_takes_over_the_whole_log_or_refuses(commit: str, tmp_path: Path) -> None:
     logs = pickle.dumps([_log(WIDE_WINDOW, 30), _log(WIDE_WINDOW, 10, lost=3), _log(WIDE_WINDOW, 30, lost=3)])

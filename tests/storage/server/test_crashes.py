@@ -52,7 +52,7 @@ async def load(store: S3Store, round_number: int, ledger: dict[str, Any], killed
     await asyncio.gather(*(worker(seed) for seed in range(8)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_kill_9_under_load_loses_no_acknowledged_change(launch: Launch) -> None:
     server = launch(journal_file_bytes=128 << 10)
     ledger = {"asked": {}, "acked": {}, "beacons": {}, "deleted": set(), "refused": set()}

@@ -22,8 +22,8 @@ from tests.support.storage.engines import crash, open_engine, put
 from tests.support.storage.torn_journals import ALONE, TOGETHER, Contents, TornJournal, after_each, put_operation, read
 from threefold.kernel.errors import Damaged
 
-# The extra cases try every image, the others a sample of each kind.
-EVERY = pytest.mark.parametrize("every", [29, pytest.param(1, marks=pytest.mark.extra)])
+# The slow cases try every image, the others a sample of each kind.
+EVERY = pytest.mark.parametrize("every", [29, pytest.param(1, marks=pytest.mark.slow)])
 ALL = [*ALONE, "together", "closed", "first of two files", "second of two files", "moved", "done with"]
 
 
@@ -83,7 +83,7 @@ async def test_torn_batch_keeps_a_prefix_of_its_records(
 
 
 @pytest.mark.parametrize("name", ALL)
-@pytest.mark.parametrize("every", [290, pytest.param(1, marks=pytest.mark.extra)])
+@pytest.mark.parametrize("every", [290, pytest.param(1, marks=pytest.mark.slow)])
 async def test_truncated_records_do_not_return_after_the_next_write(
     name: str, every: int, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -104,12 +104,13 @@ async def test_truncated_records_do_not_return_after_the_next_write(
             assert read(place) == contents, description
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
         "second of two files",
-        *(pytest.param(each, marks=pytest.mark.extra) for each in ("first of two files", "together")),
+        "first of two files",
+        "together",
     ],
 )
 async def test_crash_during_the_repair_of_a_torn_batch_changes_nothing(

@@ -11,7 +11,7 @@ from tests.support.storage.engines import contents, crash, get, journal_files, o
 from threefold.storage.server.journal_format import PAGE, RecordKind, scan
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_tail_torn_at_any_byte_loses_only_unacknowledged_records(tmp_path: Path) -> None:
     engine = await open_engine(tmp_path / "whole")
     await put(engine, "first", b"1" * 40)

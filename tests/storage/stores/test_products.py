@@ -21,7 +21,7 @@ from tests.support.storage.seaweedfs import SeaweedFS
 from tests.support.storage.store_servers import ACCOUNT, ACCOUNT_KEY, Azurite
 from tests.support.waiting import Polls
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 PRUNE_IMMEDIATELY = '[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n'
 
@@ -55,7 +55,6 @@ async def three_products() -> AsyncIterator[Site]:
 
 
 @pytest.mark.parametrize("killed", ["S1", "S2"])
-@pytest.mark.extra
 async def test_killed_store_and_lost_primary_lose_no_changes(killed: str) -> None:
     async with three_products() as env:
         found = await env.done("check")

@@ -52,9 +52,8 @@ QUICK = {
     "logging_collector": "off",
 }
 
-# `make test` uses the newest PostgreSQL only. In tests that take long, the case for 15 is an extra test.
-BOTH = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.long]), 18]
-BOTH_IN_TURN = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.extra]), 18]
+# `make test` uses the newest PostgreSQL only.
+BOTH = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.slow]), 18]
 
 
 def folder(prefix: str = "tf-test-") -> Path:

@@ -11,7 +11,7 @@ from tests.support.command_line import place
 from tests.support.ports import free_port
 
 __all__ = ["place"]  # a fixture
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 _LOAD = Load(count_s=90)
 
 

@@ -6,12 +6,12 @@ import pytest
 
 from tests.system.acceptance.chaos import run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(
     ("seed", "rounds", "major"),
-    [(1, 5, 18), pytest.param(2, 2, 15, marks=[pytest.mark.postgres15, pytest.mark.extra])],
+    [(1, 5, 18), pytest.param(2, 2, 15, marks=pytest.mark.postgres15)],
 )
 async def test_no_confirmed_change_is_lost_after_random_kills(seed: int, rounds: int, major: int) -> None:
     said: list[str] = []

@@ -138,7 +138,7 @@ def test_two_stores_with_one_location_are_refused(tmp_path: Path) -> None:
     assert "S1 and S2 have the same location" in done.stderr
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_up_starts_and_stops_all_processes(place: Path) -> None:
     """Also opens the wrapped master key with the passphrase after the master key was erased.
 
@@ -222,7 +222,7 @@ def _until_all_vote(home: Home) -> None:
             return
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_up_ends_with_its_terminal_and_refuses_a_used_port(place: Path) -> None:
     home = Home.at(create_home(place / "crm", ports=ports_with(free_port(10))).folder)
     assert home.settings.crm is not None
@@ -250,7 +250,7 @@ def test_up_ends_with_its_terminal_and_refuses_a_used_port(place: Path) -> None:
     assert list((home.folder / "run").iterdir()) == []
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
     threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home = Home.at(place / "crm")
@@ -265,7 +265,7 @@ def test_up_reports_a_killed_process_and_stops_the_others(place: Path) -> None:
         assert _processes_of(home.folder) == []
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_up_restores_a_lost_primary_and_a_lost_store_on_request(place: Path) -> None:
     threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home = Home.at(place / "crm")
@@ -330,7 +330,7 @@ def _up(home: Home, *options: str) -> Iterator[tuple[subprocess.Popen[str], dict
         up.communicate(timeout=60)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_demo_loses_nothing(place: Path) -> None:
     done = threefold("demo", "--json", "--seed", "7", "--dir", str(place / "demo"))
     outcome = last_line(done)

@@ -53,7 +53,7 @@ def entered(url: str, link: str) -> Client:
     return client
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_erased_customer_stays_erased_after_a_recovery(place: Path) -> None:
     threefold("init", "crm", "--port", str(free_port(10)), cwd=place)
     home = Home.at(place / "crm")

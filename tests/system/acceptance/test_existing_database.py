@@ -26,7 +26,7 @@ from threefold.setup.home import Home
 from threefold.workflows.guard_process import guard_pid
 
 __all__ = ["place"]  # a fixture
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("quick_passphrases")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
 RUNNING = "Threefold is running."
 ADMIN = ("--admin", SUPERUSER)
 
@@ -56,7 +56,6 @@ async def _init(place: Path, primary: Cluster, *options: str | Path) -> Home:
     return Home.at(place / "crm")
 
 
-@pytest.mark.extra
 async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(place: Path, monkeypatch) -> None:
     for name in [name for name, value in os.environ.items() if PASSWORD in value]:  # from the site of an earlier test
         monkeypatch.delenv(name)
@@ -101,7 +100,6 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
             recovered.server.kill()
 
 
-@pytest.mark.extra
 async def test_a_new_machine_with_what_init_says_to_keep_and_a_reinstalled_application(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
         (uploads := place / "uploads").mkdir()
@@ -134,7 +132,6 @@ async def test_a_new_machine_with_what_init_says_to_keep_and_a_reinstalled_appli
             recovered.server.kill()
 
 
-@pytest.mark.extra
 async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
         home = await _init(place, primary)
@@ -162,7 +159,6 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
             await primary.sql("CREATE TABLE with_a_new_store ()")
 
 
-@pytest.mark.extra
 async def test_up_starts_when_waiting_commits_have_taken_every_connection(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on", "max_connections": "15"}, all_databases=True) as primary:
         (uploads := place / "uploads").mkdir()
@@ -175,7 +171,6 @@ async def test_up_starts_when_waiting_commits_have_taken_every_connection(place:
             await asyncio.gather(*commits)
 
 
-@pytest.mark.extra
 async def test_the_guard_is_restarted_by_up_and_outlives_it_until_the_release(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
         home = await _init(place, primary, "--max-wait", "5s")

@@ -10,10 +10,9 @@ from tests.support.command_line import last_line, place, threefold
 
 __all__ = ["place"]  # a fixture
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.extra
 def test_customers_get_no_error_while_the_site_is_lost(place: Path) -> None:
     done = threefold("demo", "--failover", "--json", "--dir", str(place / "demo"))
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr

@@ -45,7 +45,7 @@ from threefold.setup.from_stores.successor import point_at_recovered
 from threefold.setup.init_database.dialogue import Dialogue
 
 __all__ = ["place"]  # a fixture
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("quick_passphrases")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
 ADMIN = ("--admin", SUPERUSER)
 EDIT = '\n[retention]\ndaily = 11\n[[drill.plan]]\nname = "default"\ncommand = "touch ran"\n'
 
@@ -59,7 +59,6 @@ async def _recover_at_a_terminal(here: Machine, arguments: list[str]) -> None:
     assert f"--admin {SUPERUSER}" in said
 
 
-@pytest.mark.extra
 async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
         first, second, third = here.stores
@@ -117,7 +116,6 @@ async def test_the_sheet_brings_back_a_lost_site_on_another_port(place: Path) ->
         assert "no credentials" not in (await here.run("list", "--config", "dr/threefold.toml"))["output"]
 
 
-@pytest.mark.extra
 async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
     async with cluster(18) as primary, machine(place) as here:
         first, second, third = here.stores
@@ -171,7 +169,6 @@ async def test_the_errors_name_what_the_stores_hold(place: Path) -> None:
         assert "what they hold is unknown" in (await here.from_stores("other", third, code=1))["error"]
 
 
-@pytest.mark.extra
 async def test_one_store_leads_to_a_protected_system(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
         first, second, third = here.stores
@@ -221,7 +218,6 @@ async def test_one_store_leads_to_a_protected_system(place: Path) -> None:
             recovered.server.kill()
 
 
-@pytest.mark.extra
 async def test_a_terminal_asks_again_for_a_mistyped_passphrase(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
         await here.init(primary)
@@ -255,7 +251,6 @@ def far(place: Path) -> Iterator[store_servers.Server]:
         yield server
 
 
-@pytest.mark.extra
 async def test_two_systems_with_settings_by_hand_come_back_after_a_rotation(
     place: Path, far: store_servers.Server
 ) -> None:
@@ -301,7 +296,6 @@ async def test_two_systems_with_settings_by_hand_come_back_after_a_rotation(
         assert "does not have shop" in mistyped["error"]
 
 
-@pytest.mark.extra
 async def test_a_drill_from_the_sheet_uses_nothing_of_this_machine(place: Path) -> None:
     async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary, machine(place) as here:
         old = await here.init(primary)
@@ -323,7 +317,6 @@ async def test_a_drill_from_the_sheet_uses_nothing_of_this_machine(place: Path) 
         assert not (place / "ran").exists()
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("release", ["3e737fb", "900c2b04", "72964a72"])
 async def test_the_log_of_a_released_build_gives_a_folder(place: Path, release: str) -> None:
     variables = {"PYTHONPATH": str(earlier_build(release, place)), "THREEFOLD_METRICS_LISTEN": "off"}
@@ -376,7 +369,6 @@ async def test_the_log_of_a_released_build_gives_a_folder(place: Path, release: 
         assert (await here.from_stores("dr", here.stores[0]))["credentials"] == ["S3"]
 
 
-@pytest.mark.extra
 async def test_the_included_crm_comes_back_from_two_disks(place: Path) -> None:
     async with machine(place, stores=0) as here:
         await here.run("init", "crm", "--port", str(free_port(9)), THREEFOLD_PASSPHRASE=PASSPHRASE)

@@ -18,7 +18,7 @@ from threefold.setup.home import Home
 from threefold.supervisor.shutdown import servers
 from threefold.workflows.guard_process import guard_pid, stop_guard
 
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 
 
 async def test_the_protection_and_the_limit_go_on(tmp_path):

@@ -10,8 +10,8 @@ from tests.system.acceptance.http_faults import run
 @pytest.mark.parametrize(
     ("seed", "plan"),
     [
-        pytest.param(1, ["take-over"], marks=pytest.mark.long),
-        pytest.param(2, ["snapshot", "disaster", "scrub", "prune", "take-over"], marks=pytest.mark.extra),
+        pytest.param(1, ["take-over"], marks=pytest.mark.slow),
+        pytest.param(2, ["snapshot", "disaster", "scrub", "prune", "take-over"], marks=pytest.mark.slow),
     ],
 )
 async def test_http_faults_lose_nothing_and_block_nothing(seed: int, plan: list[str]) -> None:

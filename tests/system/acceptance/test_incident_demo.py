@@ -15,7 +15,7 @@ from tests.support.invariant import InvariantViolation
 
 __all__ = ["place"]  # a fixture
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 def _text_of(file: Path) -> str:

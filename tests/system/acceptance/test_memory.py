@@ -6,10 +6,9 @@ import pytest
 
 from tests.system.acceptance.memory import measure
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.extra
 async def test_memory_stays_constant_while_a_store_is_unavailable() -> None:
     curve = await measure(seconds=900, megabytes=400)
     assert curve.written > 200 * 10**6, curve.summary()  # less would show nothing

@@ -15,7 +15,7 @@ __all__ = ["place"]  # a fixture
 _DAY_S = 16
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_memory_open_files_logs_and_stored_objects_level_off(place: Path) -> None:
     month = await run_month(place, MIN_DAYS, _DAY_S, free_port, lambda *_: None)
     show(month, MIN_DAYS)

@@ -8,7 +8,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 async def test_an_existing_database_from_its_first_start_through_a_failed_store_to_the_stop():

@@ -21,7 +21,7 @@ from tests.support.waiting import until
 from threefold.postgres.server.process import Server
 
 __all__ = ["place"]  # a fixture
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 ADMIN = ("--admin", SUPERUSER)
 
 

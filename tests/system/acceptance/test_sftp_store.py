@@ -34,7 +34,7 @@ from threefold.service.system_settings import read_folder
 from threefold.service.units import Runtime
 
 __all__ = ["place"]  # a fixture
-pytestmark = [pytest.mark.long, pytest.mark.extra, pytest.mark.usefixtures("quick_passphrases")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
 UP = ("old", "--admin", SUPERUSER)
 
 

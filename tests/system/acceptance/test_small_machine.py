@@ -9,7 +9,7 @@ from bench.small_machine import NoCgroupError
 from threefold.kernel.machine.snapshot_memory import MIN_LIMIT_BYTES, USUAL_BYTES
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_a_whole_life_fits_into_1_gb() -> None:
     try:
         peaks = run_life(machine_mb=1000, database_mb=300, rest_s=30)

@@ -94,7 +94,7 @@ def _processes_of(folder: Path) -> list[list[str]]:
     return [each for each in commands if str(folder) in " ".join(each)]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_the_console_and_the_plan_outlive_the_database(place: Path) -> None:
     created = create_home(place / "crm", ports=ports_with(free_port(10)))
     home, ports = Home.at(created.folder), created.ports
@@ -127,7 +127,7 @@ def test_the_console_and_the_plan_outlive_the_database(place: Path) -> None:
             break
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_up_continues_after_a_recovery_and_starts_the_active_site(place: Path) -> None:
     created = create_home(place / "crm", ports=ports_with(free_port(10)))
     home, ports = Home.at(created.folder), created.ports
@@ -157,7 +157,7 @@ def test_up_continues_after_a_recovery_and_starts_the_active_site(place: Path) -
         assert _sql(home, ports.recovery, "INSERT INTO notes VALUES ('new') RETURNING *") == ["new"]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 def test_the_demo_keeps_running_for_the_console_and_leaves_nothing(place: Path) -> None:
     with _run(place, "demo", "--keep-running") as demo:
         assert demo.result()["exact"]

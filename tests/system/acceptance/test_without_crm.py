@@ -65,8 +65,7 @@ def test_the_listed_libraries_are_those_that_are_declared_for_the_crm() -> None:
     assert sorted(declared[declared.index("argon2-cffi") :]) == CRM_LIBRARIES
 
 
-@pytest.mark.long
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_database_and_its_files_are_protected_and_recovered_without_the_crm() -> None:
     async with application() as (here, shell, _):
         programs, port = _install_without_crm(shell.home / "venv"), here.primary.server.port

@@ -17,11 +17,11 @@ from tests.support.applications.protected import protected
 from tests.support.applications.redmine import Redmine
 from tests.support.sites.two_sites import AWAY
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 _UPLOADS = 40
 
 
-@pytest.mark.parametrize("kind", [Redmine, pytest.param(Django, marks=pytest.mark.extra)])
+@pytest.mark.parametrize("kind", [Redmine, Django])
 async def test_recovery_has_every_confirmed_attachment(kind: type[Application]) -> None:
     async with protected(kind) as site:
         async with site.uploads.load():
@@ -32,7 +32,6 @@ async def test_recovery_has_every_confirmed_attachment(kind: type[Application]) 
         await site.uploads.check(site.database, site.uploads.confirmed)
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("kind", [Django, Redmine])
 async def test_earlier_moment_has_the_attachments_that_were_deleted_afterwards(kind: type[Application]) -> None:
     async with protected(kind) as site:
@@ -50,7 +49,6 @@ async def test_earlier_moment_has_the_attachments_that_were_deleted_afterwards(k
         assert uploads.confirmed - set(await uploads.rows(site.database)), "later uploads are in the database"
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("kind", [Django, Redmine])
 async def test_failover_and_a_later_recovery_have_every_confirmed_attachment(kind: type[Application]) -> None:
     async with protected(kind, recovery_site=True) as site:

@@ -69,7 +69,6 @@ def receiver() -> Iterator[Receiver]:
     thread.join()
 
 
-@pytest.mark.extra
 async def test_empty_pages_explain_what_to_do(ada: Person) -> None:
     page = ada.page
     await page.goto("/admin")
@@ -211,7 +210,6 @@ async def test_a_service_level_is_edited_in_its_row(crm: CrmServer, ada: Person)
     assert await crm.cluster.sql(rows) == []
 
 
-@pytest.mark.extra
 async def test_a_webhook_receives_changes_and_failed_deliveries_are_repeated(
     crm: CrmServer, ada: Person, receiver: Receiver
 ) -> None:

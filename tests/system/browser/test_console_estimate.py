@@ -10,7 +10,7 @@ from tests.support.console import console
 from tests.support.sites.attachments import SETTINGS, WAITS, attach, protect_files
 from tests.support.sites.protect_process import HANG_S, site
 
-pytestmark = [pytest.mark.extra, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 async def test_the_overview_estimates_a_recovery_with_its_files(browser: Browser) -> None:

@@ -13,7 +13,6 @@ from threefold.console.copies import Copy
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-@pytest.mark.extra
 async def test_the_chosen_history_is_recovered(browser: Browser) -> None:
     async with diverged() as (here, morning):
         await stop_protection(here)

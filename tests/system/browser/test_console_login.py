@@ -18,7 +18,7 @@ from tests.support.undo.application import (
 )
 from tests.support.undo.site import records_site
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.extra]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 
 async def test_the_login_is_asked_once_and_kept_nowhere(browser: Browser) -> None:

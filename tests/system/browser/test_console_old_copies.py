@@ -11,7 +11,7 @@ from tests.support.sites.old_copies import site_with_old_copies
 from tests.support.waiting import HANG_S
 from tests.system.browser.test_console_points import _check, _copies, _sees
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.extra]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 
 async def test_a_moment_in_a_gap_leads_to_a_copy_of_its_neighbour(browser: Browser) -> None:

@@ -32,7 +32,6 @@ async def _leads_with(person: Person, state: str, action: str, name: str) -> Non
     await _check(person, f"overview-{name}")
 
 
-@pytest.mark.extra
 async def test_the_button_ends_the_wait_while_the_stores_do_not_answer(browser: Browser) -> None:
     async with (
         guarded(max_wait="forever", files=False) as system,
@@ -68,7 +67,6 @@ async def test_the_button_ends_the_wait_while_the_stores_do_not_answer(browser: 
         assert person.console_errors() == []
 
 
-@pytest.mark.extra
 async def test_the_recovery_of_a_lost_site_leads_and_says_what_may_be_missing(browser: Browser) -> None:
     async with guarded(files=False) as system, console(here := system.here) as running:
 
@@ -103,7 +101,6 @@ async def test_the_recovery_of_a_lost_site_leads_and_says_what_may_be_missing(br
             assert "may be missing: [system] max_wait" in (await running.get(path)).text
 
 
-@pytest.mark.extra
 async def test_a_failover_that_may_lose_saved_work_needs_consent(browser: Browser) -> None:
     async with two_sites(protected=False, more='process_gone = "1s"') as sites:
         here = sites.here

@@ -75,7 +75,6 @@ async def _download(person: Person, link: str, to: Path) -> Path:
     return to
 
 
-@pytest.mark.extra
 async def test_a_drill_and_a_failover_from_the_passphrase(browser: Browser, tmp_path: Path) -> None:
     async with _sites_and_console(browser) as (sites, running, person):
         page = person.page
@@ -140,7 +139,6 @@ async def test_a_drill_and_a_failover_from_the_passphrase(browser: Browser, tmp_
         await expect(page.get_by_role("button")).to_have_count(0)
 
 
-@pytest.mark.extra
 async def test_a_failback_after_a_switch_that_was_ordered_elsewhere(browser: Browser) -> None:
     async with _sites_and_console(browser) as (sites, running, person):
         await sites.agent()
@@ -173,7 +171,6 @@ async def _interrupted_switch(sites: TwoSites, at: str) -> None:
     assert await dying.ended() == -9
 
 
-@pytest.mark.extra
 async def test_an_interrupted_switch_is_abandoned_or_continued(browser: Browser) -> None:
     async with _sites_and_console(browser) as (sites, running, person):
         await person.page.goto(running.url("/sites"))
@@ -201,7 +198,6 @@ async def test_an_interrupted_switch_is_abandoned_or_continued(browser: Browser)
         await sites.writes(AWAY)
 
 
-@pytest.mark.extra
 async def test_a_further_switch_follows_one_whose_target_died_during_its_promotion() -> None:
     async with two_sites(more='process_gone = "1s"') as sites:
         arguments = ["-c", DIES, "standby", "--site", AWAY, "--config", sites.here.config]
@@ -231,7 +227,6 @@ async def test_a_further_switch_follows_one_whose_target_died_during_its_promoti
             assert "superseded by switch 2" in (await running.ended(first, "failed")).text
 
 
-@pytest.mark.extra
 async def test_the_application_is_not_recovered_during_a_switch() -> None:
     async with two_sites() as sites, console(sites.here) as running:
         sites.here.primary.server.kill()
@@ -247,7 +242,6 @@ async def test_the_application_is_not_recovered_during_a_switch() -> None:
         await until(is_refused, "the preview's refusal")
 
 
-@pytest.mark.extra
 async def test_a_switch_without_an_agent_outlives_the_console() -> None:
     async with two_sites() as sites:
         sites.here.primary.server.kill()
@@ -267,7 +261,6 @@ async def test_a_switch_without_an_agent_outlives_the_console() -> None:
             assert "No agent maintains a standby at karachi" in (await running.get("/actions/failover")).text
 
 
-@pytest.mark.extra
 async def test_a_failed_drill_has_a_report_and_a_killed_one_leaves_no_copy(browser: Browser) -> None:
     async with site() as here:
         waiting = drill_site.command("touch waiting; sleep 600")

@@ -51,7 +51,6 @@ async def _packs(here: Site, store: str) -> dict[str, object]:
         return {key: await parts.stores[store].read(key) for key in keys}
 
 
-@pytest.mark.extra
 async def test_a_scrub_repairs_a_damaged_object(world: World) -> None:
     here, page = world.here, world.person.page
     whole = await _packs(here, "S1")

@@ -11,7 +11,7 @@ from tests.support.browser.world import CrmServer, Person
 from tests.support.crm import damage_example
 from threefold_crm.model.actor import SYSTEM
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.extra]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
 
 async def test_the_damage_before_during_and_after_an_incident(crm: CrmServer, browser: Browser) -> None:

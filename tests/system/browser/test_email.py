@@ -14,7 +14,6 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 SUBJECT = "<b>Printer</b> Bcc: x@example.net"
 
 
-@pytest.mark.extra
 async def test_an_answer_is_sent_when_a_server_is_configured_and_the_reply_returns(
     browser: Browser, crm: CrmServer
 ) -> None:

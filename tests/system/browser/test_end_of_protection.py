@@ -261,7 +261,7 @@ async def _expect_no_claim(world: World) -> None:
     assert not await world.crm_claims(), reasons
 
 
-@pytest.mark.parametrize("way", [*WAYS, *(pytest.param(each, marks=pytest.mark.extra) for each in FURTHER_WAYS)])
+@pytest.mark.parametrize("way", [*WAYS, *FURTHER_WAYS])
 async def test_no_page_claims_protection(world: World, way: str) -> None:
     await world.until_protected()
     async with (WAYS | FURTHER_WAYS)[way](world):
@@ -296,7 +296,6 @@ async def test_the_address_without_a_link_opens_the_link_that_the_browser_has_us
     await expect(world.operator.page).to_have_url(world.console.url())
 
 
-@pytest.mark.extra
 async def test_no_page_claims_protection_while_commits_go_to_the_spool(browser: Browser) -> None:
     async with _world(browser, '[failover]\nwithout_quorum = "spool"\nspool_dir = "spool"') as world:
         await world.until_protected()

@@ -31,7 +31,6 @@ async def check(person: Person, name: str) -> None:
     await person.check_accessibility()
 
 
-@pytest.mark.extra
 async def test_an_incident_from_its_opening_to_its_review(crm: CrmServer, browser: Browser) -> None:
     async with crm.database() as database:
         await write_plan(database)

@@ -134,7 +134,6 @@ async def accept_a_list_and_file_a_forward(ada: Person, crm: CrmServer) -> None:
     await ada.sees_heading("No lists are accepted")
 
 
-@pytest.mark.extra
 async def test_an_employee_works_through_incoming_mail(browser: Browser, crm: CrmServer) -> None:
     customer = await crm.invite_customer()
     async with crm.person(browser, await crm.invite_administrator()) as ada, crm.person(browser, customer) as carla:

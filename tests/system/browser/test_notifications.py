@@ -55,7 +55,6 @@ async def _new_case(crm: CrmServer, subject: str) -> str:
         return str((await records.create(tx, RECORD_TYPES["queries"], values))["id"])
 
 
-@pytest.mark.extra
 async def test_a_reply_and_a_mention_reach_the_right_employee(crm: CrmServer, desk: Desk) -> None:
     emil, zoe, carla = desk.emil.page, desk.zoe.page, desk.carla.page
     case = await _new_case(crm, SUBJECT)

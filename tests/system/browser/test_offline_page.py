@@ -119,7 +119,6 @@ async def test_calls_that_are_typed_without_the_database_become_issues(crm: CrmS
     assert emil.console_errors() == []
 
 
-@pytest.mark.extra
 async def test_a_site_that_never_answers_gets_the_offline_page(crm: CrmServer, carla: Person) -> None:
     assert crm.process is not None
     os.kill(crm.process.pid, signal.SIGSTOP)

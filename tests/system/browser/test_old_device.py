@@ -27,7 +27,6 @@ async def join(page: Page, token: str, button: str = "Continue with a passkey") 
     return user["email"], user["role"]
 
 
-@pytest.mark.extra
 async def test_an_invitation_works_with_an_earlier_device_in_any_state(crm: CrmServer, browser: Browser) -> None:
     async with crm.person(browser, await crm.invite_customer()) as person:
         await person.join()

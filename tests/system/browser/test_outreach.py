@@ -57,7 +57,6 @@ async def see_the_notice(crm: CrmServer, browser: Browser, incident: UUID) -> No
             await expect(jan.page.get_by_role("heading", name="My issues")).to_have_count(1)
 
 
-@pytest.mark.extra
 async def test_an_employee_tells_customers_in_waves_and_one_opts_out(browser: Browser) -> None:
     with smtp_server() as inbox:
         async with (

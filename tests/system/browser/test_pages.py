@@ -86,7 +86,6 @@ async def _long_records(crm: CrmServer) -> dict[str, Row]:
     return rows
 
 
-@pytest.mark.extra
 async def test_last_weeks_numbers_are_one_click_away(crm: CrmServer, company: Company) -> None:
     pass_midnight()
     ada, page = company.ada, company.ada.page
@@ -113,7 +112,6 @@ async def test_last_weeks_numbers_are_one_click_away(crm: CrmServer, company: Co
     assert "Bilal Siddiqui" in (await (await download.value).path()).read_text()
 
 
-@pytest.mark.extra
 async def test_tables_fit_with_long_texts(company: Company) -> None:
     lists = [f"/records/{name}" for name in company.long]
     admin = [f"/admin/{name}" for name in ("people", "teams", "policies", "audit/changes")]
@@ -220,7 +218,6 @@ async def test_the_conversation_comes_first(company: Company, kind: str) -> None
             assert talk["y"] + talk["height"] <= cards["y"] < history["y"]
 
 
-@pytest.mark.extra
 async def test_toasts_leave_every_button_and_link_reachable(company: Company) -> None:
     page = company.ada.page
     for size in (NARROW, WIDE):

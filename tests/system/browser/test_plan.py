@@ -34,7 +34,6 @@ async def look(ada: Person, name: str, text: str, *, axe: bool = False) -> None:
         await ada.check_accessibility()
 
 
-@pytest.mark.extra
 async def test_plan_from_empty_to_printed(crm: CrmServer, browser: Browser) -> None:
     async with crm.person(browser, await crm.invite_administrator()) as ada:
         await ada.join()

@@ -15,7 +15,6 @@ from tests.support.sites.offsite_plan import calls_section, plan_site, serve
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-@pytest.mark.extra
 async def test_the_board_leads_an_incident_without_the_database(browser: Browser) -> None:
     with webhook() as hook:
         async with plan_site(calls_section(hook.url)) as here:

@@ -14,7 +14,7 @@ from threefold.operations.drill.reports.signing import Signer
 from threefold.operations.drill.reports.writing import write_files
 from threefold.operations.drill.result import Deviation
 
-pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
 async def test_a_report_fits_the_screen(browser, tmp_path: Path) -> None:

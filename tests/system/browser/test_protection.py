@@ -240,7 +240,6 @@ async def test_a_mass_change_reaches_the_bell_of_administrators_only(world: Worl
     await world.ada.check_accessibility()
 
 
-@pytest.mark.extra
 async def test_a_crm_without_the_stores_is_grey_and_sees_that_commits_wait(crm: CrmServer, browser: Browser) -> None:
     token = await crm.invite_employee("Emma Employee", "emma@example.com")
     async with crm.person(browser, await crm.invite_employee()) as emil, crm.person(browser, token) as emma:

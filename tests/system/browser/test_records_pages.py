@@ -14,7 +14,7 @@ from tests.support.browser.world import Person, browser_user
 from tests.support.sites.protect_process import Site
 from tests.support.undo.server import commit, protected_shop, records_server
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.extra]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 MARKUP = "<b>Zoë</b> & زبیدہ"
 
 

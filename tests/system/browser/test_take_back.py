@@ -64,7 +64,6 @@ async def running(browser: Browser) -> AsyncIterator[RunningHome]:
         shutil.rmtree(place, ignore_errors=True)
 
 
-@pytest.mark.extra
 async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: RunningHome) -> None:
     ada, page = running.ada, running.ada.page
     phones = "SELECT id, phone FROM crm.contacts ORDER BY id"
@@ -99,7 +98,6 @@ async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: R
     await ada.check_layout("take-back-audit")
 
 
-@pytest.mark.extra
 async def test_an_overwritten_contact_is_found_and_restored(running: RunningHome) -> None:
     ada, page = running.ada, running.ada.page
     ((contact, name, email, now),) = running.sql("SELECT id, full_name, email, now() FROM crm.contacts LIMIT 1")
@@ -116,7 +114,6 @@ async def test_an_overwritten_contact_is_found_and_restored(running: RunningHome
     assert running.sql(f"SELECT id FROM crm.contacts WHERE email = '{email}'") == [(contact,)]
 
 
-@pytest.mark.extra
 async def test_a_stopped_service_is_explained_and_restarted(running: RunningHome) -> None:
     page = running.ada.page
     records = psutil.Process(int(running.home.pid_file("console").read_text()))

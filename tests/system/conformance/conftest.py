@@ -19,10 +19,10 @@ T = TypeVar("T")
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Tests with a server that must be downloaded are long tests."""
+    """Tests with a server that must be downloaded are slow tests."""
     for item in items:
         if _names(item) & {*products.ALL, "minio"}:
-            item.add_marker(pytest.mark.long)
+            item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

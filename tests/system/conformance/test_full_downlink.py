@@ -72,7 +72,7 @@ async def test_a_hedged_read_is_withdrawn_from_a_full_line(stores: Stores, line:
     assert not notes
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_slow_store_is_not_taken_for_a_full_line(stores: Stores, line: Line, own: Server) -> None:
     body = await _stored(stores, ["packs/slow"], 4_000_000)
     with office_line() as its_own:
@@ -84,7 +84,7 @@ async def test_a_slow_store_is_not_taken_for_a_full_line(stores: Stores, line: L
         assert its_own.down.sent_bytes() < len(body) / 2
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 2])
 async def test_a_procedure_gets_the_copies_that_it_needs_however_long_they_take(
     stores: Stores, line: Line, copies: int
@@ -97,7 +97,7 @@ async def test_a_procedure_gets_the_copies_that_it_needs_however_long_they_take(
     assert line.down.sent_bytes() < (copies + 0.7) * len(keys) * len(body)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_an_entry_that_is_read_again_comes_from_further_stores(stores: Stores, line: Line) -> None:
     """The first copy may be damaged."""
     keys = [slot_key(3, 1)]
@@ -110,7 +110,7 @@ async def test_an_entry_that_is_read_again_comes_from_further_stores(stores: Sto
     assert await Driver(stores, SystemClock(), one_copy=True).run(twice()) == [1, 2]
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_stores_behind_a_deep_queue_answer_in_time(stores: Stores, line: Line) -> None:
     line.up.shape(2, queue_s=10)  # it loses no packet
     uploads = asyncio.gather(*(stores["S1"].create(f"packs/queue-{n}", bytes(40_000)) for n in range(30)))

@@ -130,7 +130,7 @@ async def test_a_large_object_that_exists_is_not_sent_again(opened: Open, line: 
     assert line.up.sent_bytes() - before < len(body) / 4
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_stopped_server_is_noticed_while_its_kernel_still_acknowledges(
     opened: Open, line: Line, own: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,7 +18,7 @@ from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, Locked, NotLocked, ObjectStore, Unknown
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 CLOCK = SystemClock()
 LARGE = bytes(range(256)) * 8192  # stored in a separate file, and larger than one packet

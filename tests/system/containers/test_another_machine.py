@@ -16,7 +16,7 @@ from tests.support.containers.stores import KEYS, Stores, key_answers
 from tests.support.docs.pages import commands_of_sheet
 from tests.support.service.host import http_get
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 OLD_UID, NEW_UID = 1501, 1502  # of the application's user
 _OLD_APPLICATION = f"""
 useradd --uid {OLD_UID} crm; chown crm: /srv/uploads

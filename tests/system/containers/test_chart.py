@@ -14,7 +14,7 @@ from threefold.assembly.settings.sections import load
 from threefold.kernel.version import RELEASE
 from threefold.supervisor.schedule import JOBS
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 def pod_of(controller: Object) -> Object:

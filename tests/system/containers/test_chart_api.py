@@ -11,7 +11,7 @@ from tests.support.service.command import threefold
 from tests.support.waiting import Polls
 from threefold.supervisor.schedule import JOBS
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")

@@ -22,7 +22,7 @@ from tests.support.kubernetes import CHART, ControlPlane, Object, control_plane,
 from tests.support.kubernetes_pods import Pod, Pods, pods_of
 from tests.support.waiting import Polls
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 
 PAGE = "docs/howto/kubernetes.md"
 STORES = ("s1", "s2", "s3")

@@ -21,7 +21,7 @@ from tests.support.containers.podman import attempt, podman, require
 from tests.support.service.host import http_get
 from tests.support.waiting import Polls
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from tests.support.docs.pages import Command, blocks, commands, commands_of_shee
 from tests.support.service.host import http_get
 from tests.support.waiting import Polls
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 PAGE = "docs/howto/docker-compose.md"
 APPLICATION_UID = 1000
 _REINDEX = "the-databases-image"

@@ -14,7 +14,7 @@ from tests.support.containers.network import network
 from tests.support.containers.podman import podman, require
 from tests.support.docs.company import Company, Page
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from tests.support.containers.stores import Stores
 from tests.support.docs.pages import commands, commands_of_sheet
 from tests.support.package import NEWER, packages
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 RELEASED = "7689363a"
 INSTALL_DEB = commands("docs/tutorial/install.md")[0].text
 INSTALL_ARCHIVE, REMOVE_DEB, REMOVE_ARCHIVE = (each.text for each in commands("docs/howto/install.md"))

@@ -23,7 +23,7 @@ from tests.support.containers.stores import KEYS, Stores, key_answers
 from tests.support.docs.pages import commands_of_sheet
 from tests.support.waiting import HANG_S, Polls
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 _THREEFOLD = "/root/.venv/bin/threefold"
 _VARIABLES = "REDMINE_INSTANCE=../../../../srv/redmine RAILS_ENV=production RAILS_LOG_TO_STDOUT=1 LANG=C.UTF-8"
 _LOGIN = {"adapter": "postgresql", "host": "127.0.0.1", "database": "redmine", "username": "redmine", "pool": 20}

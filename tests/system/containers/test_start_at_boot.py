@@ -13,7 +13,7 @@ from tests.support.containers.images import new_machine_image
 from tests.support.containers.machine import INSTALL, Debian, mounted_threefold
 from tests.support.containers.network import network
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 UNIT, MAIN = "postgresql@15-shop.service", "/var/lib/postgresql/15/main"
 OWN_UNIT, CONFIG = "postgresql-shop.service", "/etc/postgresql/15/shop"
 _ENTER = "export PATH=/opt/own/.venv/bin:$PATH; cd /srv; "

@@ -15,7 +15,7 @@ from tests.support.containers.network import DATABASE, PASSWORD, Network, Shop, 
 from tests.support.containers.podman import attempt, podman
 from tests.support.waiting import Polls
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 SERVERS = [f"threefold-{role}@shop" for role in ("protect", "files", "stores")]
 JOBS = [f"threefold-{role}@shop" for role in ("snapshot", "prune", "scrub", "drill")]
 # Step 1 and 2 of the how-to. The folder /opt/threefold is the image's.

@@ -19,7 +19,7 @@ from tests.support.docs.pages import commands
 from tests.support.invariant import check_invariant
 from tests.support.waiting import Polls
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 MAX_COMMIT_S = 15  # with max_wait = "10s"
 GUARD, PROTECT, FILES, CONSOLE, WATCH = (
     f"threefold-{role}@crm" for role in ("guard", "protect", "files", "console", "watch")

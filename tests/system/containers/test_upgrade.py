@@ -21,7 +21,7 @@ from tests.support.docs.pages import commands
 from tests.support.package import packages
 from threefold.kernel.version import RELEASE
 
-pytestmark = [pytest.mark.extra, pytest.mark.podman]
+pytestmark = [pytest.mark.slow, pytest.mark.podman]
 RELEASED = "7689363a"
 _GIT = ("git", "-c", "safe.directory=*")
 _SETTINGS = "--config /home/alice/dr/threefold.toml"

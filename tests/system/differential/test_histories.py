@@ -12,7 +12,6 @@ from tests.system.differential.run import run
 from threefold.postgres.binaries import MAJORS
 
 IN_CI = {90: 18, 537: 15, 27: 17}  # the seed, and the version of PostgreSQL
-IN_EVERY_RUN = 90  # the others are extra tests
 IN_SOAK = range(1000, 1200)
 
 
@@ -54,23 +53,19 @@ def test_the_seeds_of_ci_have_every_kind_of_step_and_of_recovery() -> None:
     assert FEATURES - {each for seed in IN_CI for each in features(generate(seed))} == set()
 
 
-def test_the_seed_of_every_run_has_every_way_to_recover() -> None:
-    assert {trial.way for trial in generate(IN_EVERY_RUN).trials} == set(Way)
+def test_one_seed_of_ci_has_every_way_to_recover() -> None:
+    assert {trial.way for trial in generate(90).trials} == set(Way)
 
 
 def test_a_seed_gives_one_history() -> None:
     assert [generate(seed) for seed in IN_SOAK] == [generate(seed) for seed in IN_SOAK]
 
 
-def _marks(seed: int, major: int) -> list[pytest.MarkDecorator]:
-    return [pytest.mark.postgres15] * (major == 15) + [pytest.mark.extra] * (seed != IN_EVERY_RUN)
-
-
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "major"),
     [
-        *(pytest.param(seed, major, marks=_marks(seed, major)) for seed, major in IN_CI.items()),
+        *(pytest.param(seed, major, marks=[pytest.mark.postgres15] * (major == 15)) for seed, major in IN_CI.items()),
         *(pytest.param(seed, MAJORS[seed % len(MAJORS)], marks=pytest.mark.soak) for seed in IN_SOAK),
     ],
 )

@@ -24,12 +24,12 @@ def software() -> Iterator[Software]:
         yield software
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "steps",
     [
         *(pytest.param(parse(text), id=name) for name, text in IN_EVERY_RUN.items()),
-        *(pytest.param(parse(text), id=name, marks=pytest.mark.extra) for name, text in EXTRA.items()),
+        *(pytest.param(parse(text), id=name) for name, text in EXTRA.items()),
         *(pytest.param(generate(seed), id=str(seed), marks=pytest.mark.soak) for seed in range(1000, 1020)),
         *(pytest.param(generate(seed, changes=3), id=str(seed), marks=pytest.mark.soak) for seed in range(1020, 1026)),
     ],

@@ -36,7 +36,7 @@ class Case:
 
     bounds: Bounds | SuccessionBounds
     witnesses: frozenset[str]
-    extra: bool = False  # too long for every run of CI
+    large: bool = False  # needs more memory, and an optimised verifier
 
 
 @dataclass(frozen=True)
@@ -64,12 +64,12 @@ _LOSS = frozenset({"a reader survives a trim and a loss"})
 CASES = {
     "claims": Case(Bounds(2, 1, claims=True, reader=True), _TAKE_OVER | _CLAIM | _READER),
     "window": Case(Bounds(2, 3, window=2, trim=True), _TRIM | _MISSING),
-    "three-leaders": Case(Bounds(3, 2, trim=True), _TRIM | _MISSING, extra=True),
-    "reader": Case(Bounds(2, 2, trim=True, reader=True), _TRIM | _MISSING | _READER, extra=True),
+    "three-leaders": Case(Bounds(3, 2, trim=True), _TRIM | _MISSING, large=True),
+    "reader": Case(Bounds(2, 2, trim=True, reader=True), _TRIM | _MISSING | _READER, large=True),
     "loss": Case(Bounds(1, 2, window=2, trim=True, reader=True, loss=True), _CONFIRMATION | _TRIMMED_SLOTS | _LOSS),
     "loss-in-take-over": Case(Bounds(2, 2, window=2, trim=True, loss=True), _TRIM),
-    "three-leaders-and-reader": Case(Bounds(3, 1, reader=True), _TAKE_OVER | _READER, extra=True),
-    "loss-and-reader": Case(Bounds(2, 1, reader=True, loss=True), _TAKE_OVER | _READER, extra=True),
+    "three-leaders-and-reader": Case(Bounds(3, 1, reader=True), _TAKE_OVER | _READER, large=True),
+    "loss-and-reader": Case(Bounds(2, 1, reader=True, loss=True), _TAKE_OVER | _READER, large=True),
 }
 
 _TWO_LEADERS = Bounds(2, 1)
@@ -101,8 +101,8 @@ _CLONE = SuccessionBounds(3, 2, clone=True)
 SUCCESSION_CASES = {
     "clone": Case(_CLONE, _SUCCESSIONS),
     "three-attempts": Case(SuccessionBounds(2, 3), _SUCCESSIONS),
-    "two-recoveries": Case(SuccessionBounds(3, 3), _SUCCESSIONS, extra=True),
-    "clone-and-three-attempts": Case(SuccessionBounds(3, 3, clone=True), _SUCCESSIONS, extra=True),
+    "two-recoveries": Case(SuccessionBounds(3, 3), _SUCCESSIONS, large=True),
+    "clone-and-three-attempts": Case(SuccessionBounds(3, 3, clone=True), _SUCCESSIONS, large=True),
 }
 
 SUCCESSION_VARIANTS = {

@@ -9,7 +9,7 @@ import pytest
 from tests.system.model.cases import CASES, VARIANTS, Bounds
 from tests.system.model.search import IncompleteSearchError, search, tools_missing
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
@@ -18,12 +18,10 @@ def _tools() -> None:
         pytest.skip("needs spin and a C compiler")
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.extra] if case.extra else []) for name, case in CASES.items()]
-)
+@pytest.mark.parametrize("name", CASES)
 def test_the_guarantees_hold_in_every_state(name: str, tmp_path: Path) -> None:
     case = CASES[name]
-    result = search(tmp_path, case.bounds, memory_mb=6000 if case.extra else 2500)
+    result = search(tmp_path, case.bounds, memory_mb=6000 if case.large else 2500)
     assert not result.violated, f"for the counterexample, run: python -m tests.system.model.search {name}"
     assert result.witnesses >= case.witnesses
 

@@ -18,7 +18,7 @@ from tests.support.waiting import TimedOut, observe, until
 from threefold.engine.failover.agent_beacon import read_agent
 from threefold.postgres.server.process import Server
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 NAMES = "synchronous_standby_names"
 
 

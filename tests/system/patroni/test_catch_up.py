@@ -13,7 +13,7 @@ from tests.support.sites.catch_up import TOKEN
 from tests.support.sites.uploads import Uploads
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 FILES = '[[files]]\nname = "uploads"\npath = "uploads"\n'
 CONFIRMING = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND flush_lsn IS NOT NULL"

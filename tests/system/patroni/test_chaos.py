@@ -6,20 +6,18 @@ import pytest
 
 from tests.system.patroni.chaos import random_faults, run
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def test_a_lagging_replica_and_a_deposed_leader_lose_no_confirmed_commit() -> None:
     assert await run(1, ["lagging_replica", "deposed_leader"], nodes=2) > 50
 
 
-@pytest.mark.extra
 async def test_without_the_hook_confirmed_commits_are_missing() -> None:
     with pytest.raises(AssertionError, match=r"lacks \d+ confirmed commits"):
         await run(1, ["lagging_replica"], nodes=2, hook=False)
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize(
     ("seed", "major"),
     [

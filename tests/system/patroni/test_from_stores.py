@@ -14,7 +14,7 @@ from tests.support.waiting import Polls, TimedOut, until
 from threefold.engine.health.chosen_end import chosen_ends
 from threefold.engine.recover.conf_files.settings_files import of_file
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 FROM_STORES = "replica has been created using threefold"
 FROM_PRIMARY = "replica has been created using basebackup"

@@ -5,7 +5,7 @@ import pytest
 from tests.support.patroni.site import patroni_site
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 
 async def test_commits_and_commands_go_on_whichever_host_hangs() -> None:

@@ -16,7 +16,7 @@ from tests.support.patroni.site import THREEFOLD, PatroniSite, patroni_site
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.extra
+pytestmark = pytest.mark.slow
 
 PAGE = "docs/howto/patroni.md"
 

@@ -37,7 +37,6 @@ class Scenario:
     clocks_at: tuple[str, ...] = ()
     options: tuple[str, ...] = ()  # special preparations, see test_scenarios.py
     sections: dict[str, str] = field(default_factory=dict)
-    extra: bool = False  # a variant of another scenario
 
     def __str__(self) -> str:
         return self.name
@@ -69,7 +68,6 @@ WITHOUT_SWITCH: Final = (
         CONTINUE,
         hold=15,
         never=("site-failure",),
-        extra=True,
     ),
     Scenario(
         "30 % loss",
@@ -86,7 +84,6 @@ WITHOUT_SWITCH: Final = (
         CONTINUE,
         hold=15,
         never=("site-failure",),
-        extra=True,
     ),
     Scenario(
         "primary stalls for 6 s",
@@ -94,7 +91,6 @@ WITHOUT_SWITCH: Final = (
         (actions.stall_postgres(6),),
         CONTINUE,
         never=("site-failure",),
-        extra=True,
     ),
     Scenario(
         "primary stalls for 25 s",
@@ -128,7 +124,6 @@ WITHOUT_SWITCH: Final = (
         hold=12,
         after=(actions.set_clock_offset("recovery", 0),),
         clocks_at=("recovery",),
-        extra=True,
     ),
     Scenario(
         "wrong clock at the recovery site, with a second DRaaS server",
@@ -139,7 +134,6 @@ WITHOUT_SWITCH: Final = (
         hold=20,
         after=(actions.set_clock_offset("recovery", 0),),
         clocks_at=("recovery",),
-        extra=True,
     ),
     Scenario(
         "wrong clock at a store",
@@ -149,7 +143,6 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         after=(actions.set_clock_offset("s1", 0),),
         clocks_at=("s1",),
-        extra=True,
     ),
     Scenario(
         "wrong clock at the third site",
@@ -159,7 +152,6 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         after=(actions.set_clock_offset("third", 0),),
         clocks_at=("third",),
-        extra=True,
     ),
 )
 
@@ -183,7 +175,6 @@ PARTITIONS: Final = (
         hold=30,
         verdicts=("network-failure",),
         never=("site-failure",),
-        extra=True,
     ),
     Scenario(
         "asymmetric loss between the two sites",
@@ -193,7 +184,6 @@ PARTITIONS: Final = (
         hold=20,
         verdicts=("network-failure",),
         never=("site-failure",),
-        extra=True,
     ),
 )
 
@@ -227,7 +217,6 @@ WITH_SWITCH: Final = (
         (actions.cut("primary", "recovery", "s1", "s2", "s3", "third", one_way=True),),
         FAIL_OVER,
         verdicts=("site-failure",),
-        extra=True,
     ),
     Scenario(
         "one store lost, then the primary",

@@ -29,7 +29,7 @@ _FIRST_STEPS = "docs/howto/protect-an-existing-postgresql.md"
 _PASSPHRASE = "kept on paper in another town"
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_to_cloud_survives_the_loss_of_the_office_and_a_store() -> None:
     with page_testbed(_PAGE) as testbed:
         await _protect(testbed)
@@ -51,7 +51,7 @@ async def test_to_cloud_survives_the_loss_of_the_office_and_a_store() -> None:
         assert testbed.net.blocked() == set()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_in_the_cloud_survives_the_loss_of_a_provider_with_its_store() -> None:
     with page_testbed(_PAGE) as testbed:
         testbed.policy = "automatic"

@@ -77,18 +77,14 @@ def _verdicts(testbed: TwoSiteTestbed, scenario: Scenario, since: float) -> dict
     return seen
 
 
-def _cases(*scenarios: Scenario) -> list[object]:
-    return [pytest.param(each, marks=[pytest.mark.extra] * each.extra) for each in scenarios]
-
-
-@pytest.mark.parametrize("scenario", _cases(*WITHOUT_SWITCH, *PARTITIONS), ids=str)
+@pytest.mark.parametrize("scenario", [*WITHOUT_SWITCH, *PARTITIONS], ids=str)
 async def test_site_stays_active(scenario: Scenario) -> None:
     async with prepared_testbed(scenario) as testbed:
         await run_scenario(testbed, scenario)
         await testbed.check_ledger("primary")
 
 
-@pytest.mark.parametrize("scenario", _cases(*WITH_SWITCH), ids=str)
+@pytest.mark.parametrize("scenario", WITH_SWITCH, ids=str)
 @_ONE_SWITCH_AT_A_TIME
 async def test_recovery_site_takes_over(scenario: Scenario) -> None:
     async with prepared_testbed(scenario) as testbed:
@@ -121,7 +117,6 @@ async def prepared_testbed(scenario: Scenario) -> AsyncIterator[TwoSiteTestbed]:
         )
 
 
-@pytest.mark.extra
 @_ONE_SWITCH_AT_A_TIME
 async def test_third_site_takes_over_after_two_sites_were_lost() -> None:
     """The new active site fails before it has a standby, as Salesforce's NA14 did in 2016.

@@ -71,7 +71,7 @@ def test_a_take_over_stops_a_leader_soon_after_it_has_reached_it() -> None:
     assert len(leader.log) < BUNDLE_SLOTS
 
 
-@pytest.mark.parametrize("seed", sampled(range(60), quick=2, long=6))
+@pytest.mark.parametrize("seed", sampled(range(60), quick=2, slow=6))
 def test_log_keeps_its_invariants_with_seals_far_ahead(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr("threefold.storage.quorum.log_walk._FEW_SLOTS", 0)  # simulated bundles have only four slots
     for world in ("any", "trimming", "switching"):

@@ -23,7 +23,7 @@ def _caching() -> Scope:
     return replace(small_scope(), settled=SettledEntries())
 
 
-@pytest.mark.parametrize("first", sampled(range(0, 300, 10), quick=1, long=2))
+@pytest.mark.parametrize("first", sampled(range(0, 300, 10), quick=1, slow=2))
 def test_log_keeps_its_invariants_with_cached_entries(first: int) -> None:
     for seed in range(first, first + 10):
         *_, failure = check_seed(("caching", seed))

@@ -46,7 +46,7 @@ def _read(run: Run, stores: tuple[str, ...], keeps: Keep) -> tuple[object, list[
     return (found.end, found.spans, found.segment, headers, len(found.tail)), [each.payload for each in found.recent]
 
 
-@pytest.mark.parametrize("first", sampled(range(0, 300, CHUNK), quick=1, long=1))
+@pytest.mark.parametrize("first", sampled(range(0, 300, CHUNK), quick=1, slow=1))
 def test_small_limits_and_lean_readers_lose_nothing(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Reader, "connect", _connect_lean)
     # The simulated entries and bundles are so small that the real stride would never divide a read.

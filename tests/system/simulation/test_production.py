@@ -17,15 +17,15 @@ def test_a_fixed_life_has_one_production(story: Story) -> None:
     ProductionRun(0).execute(story)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 200), marks=pytest.mark.extra)])
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", [range(15), range(15, 200)])
 def test_a_random_life_has_one_production(seeds: range) -> None:
     for seed in seeds:
         *_, failure = check_seed(("production", seed))
         assert not failure, f"reproduce: {command('production', seed)}"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "story", "rule"),
     [

@@ -32,12 +32,12 @@ def _check_seed(seed: int) -> int:
     return acks
 
 
-@pytest.mark.parametrize("first", sampled(SEEDS, quick=1, long=3))
+@pytest.mark.parametrize("first", sampled(SEEDS, quick=1, slow=3))
 def test_log_keeps_its_invariants(first: int) -> None:
     assert sum(_check_seed(seed) for seed in range(first, first + CHUNK)) > 10 * CHUNK, "too few acknowledgements"
 
 
-@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, long=1))
+@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, slow=1))
 def test_log_keeps_its_invariants_during_switches(first: int) -> None:
     for seed in range(first, first + FOCUSED_CHUNK):
         *_, failure = check_seed(("switching", seed))
@@ -45,7 +45,7 @@ def test_log_keeps_its_invariants_during_switches(first: int) -> None:
             pytest.fail(f"seed {seed}: {failure}\nreproduce: {command('switching', seed)}", pytrace=False)
 
 
-@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, long=1))
+@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, slow=1))
 def test_log_keeps_its_invariants_while_stores_are_replaced(first: int) -> None:
     operators = []
     for seed in range(first, first + FOCUSED_CHUNK):
@@ -55,7 +55,7 @@ def test_log_keeps_its_invariants_while_stores_are_replaced(first: int) -> None:
     assert sum(operator.in_force.generation for operator in operators), "no store was replaced"
 
 
-@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, long=2))
+@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, slow=2))
 def test_log_keeps_its_invariants_with_batches_for_the_third_store(first: int) -> None:
     for seed in range(first, first + FOCUSED_CHUNK):
         *_, failure = check_seed(("batching", seed))
@@ -63,7 +63,7 @@ def test_log_keeps_its_invariants_with_batches_for_the_third_store(first: int) -
             pytest.fail(f"seed {seed}: {failure}\nreproduce: {command('batching', seed)}", pytrace=False)
 
 
-@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, long=1))
+@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, slow=1))
 def test_log_keeps_its_invariants_with_seals_far_ahead(first: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulated bundles are so short that a take-over would never take a leader for a fast one."""
     seal_ahead = Mock(wraps=takeover._seal_ahead)
@@ -75,13 +75,13 @@ def test_log_keeps_its_invariants_with_seals_far_ahead(first: int, monkeypatch: 
     assert seal_ahead.called
 
 
-@pytest.mark.parametrize("seed", sampled(range(150), quick=2, long=8))
+@pytest.mark.parametrize("seed", sampled(range(150), quick=2, slow=8))
 def test_log_keeps_its_invariants_with_a_wide_window(seed: int) -> None:
     *_, failure = check_seed(("wide", seed))
     assert not failure, f"reproduce: {command('wide', seed)}"
 
 
-@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, long=2))
+@pytest.mark.parametrize("first", sampled(FOCUSED_SEEDS, quick=1, slow=2))
 def test_log_keeps_its_invariants_while_a_store_rests(first: int) -> None:
     with patch.object(ShortBundler, "add", autospec=True, side_effect=ShortBundler.add) as bundled:
         for seed in range(first, first + FOCUSED_CHUNK):

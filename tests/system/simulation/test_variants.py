@@ -11,15 +11,12 @@ from tests.system.simulation.focused_worlds import WORLDS
 from tests.system.simulation.soak import check_seed, command
 from tests.system.simulation.variants import VARIANTS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 CORRECT_SEEDS = 40
-_SLOWEST = "ends the log at an absent slot without reading the segments again"
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.extra] * (name == _SLOWEST)) for name in VARIANTS]
-)
+@pytest.mark.parametrize("name", VARIANTS)
 def test_fault_is_detected(name: str) -> None:
     variant = VARIANTS[name]
     for seed in (variant.known_seed, *range(variant.seeds)):
@@ -32,7 +29,6 @@ def test_fault_is_detected(name: str) -> None:
 
 
 @pytest.mark.parametrize("world", [world for world in WORLDS if world not in {"any", "switching", "replacing"}])
-@pytest.mark.extra
 def test_unchanged_protocol_passes_the_same_worlds(world: str) -> None:
     for seed in range(CORRECT_SEEDS):
         *_, failure = check_seed((world, seed))

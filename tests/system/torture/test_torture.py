@@ -17,7 +17,7 @@ from tests.system.torture.model import Violation
 from tests.system.torture.variants import VARIANTS
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc/self/fd"),
 ]
 SEED = 1
@@ -43,7 +43,6 @@ async def test_confirmed_writes_survive_kills_and_power_failures(disk_folder: Pa
     assert figures.sectors > 3
 
 
-@pytest.mark.extra
 @pytest.mark.parametrize("variant", sorted(VARIANTS))
 async def test_fault_is_detected(disk_folder: Path, variant: str) -> None:
     """Tries several seeds, because the timing decides which of them detects a fault."""

@@ -11,7 +11,7 @@ from threefold.postgres.binaries import account
 from threefold.workflows.checks.disks import check_primary
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_full_disk_of_a_tablespace_is_a_finding():
     with small_disk(4) as disk:
         os.chown(disk, account().uid, account().gid)

@@ -7,7 +7,7 @@ from tests.support.monitoring.scraping import WAIT_S, answers, start
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.waiting import Polls
 
-pytestmark = [pytest.mark.long, pytest.mark.extra]
+pytestmark = pytest.mark.slow
 
 TABLE = "unlogged-tables/postgres/public.cache"
 

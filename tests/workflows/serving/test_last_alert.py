@@ -46,7 +46,7 @@ async def test_an_agent_ends_cleanly_after_pip_has_removed_its_files(monkeypatch
         LastAlert(None, "threefold", lambda: True)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_only_an_unplanned_stop_sends_a_last_alert() -> None:
     async with guarded(max_wait="forever", files=False) as system:
         here, mark = system.here, system.here.home / "planned"

@@ -11,7 +11,7 @@ from tests.support.monitoring.receivers import webhook
 from tests.support.postgres.cluster import cluster
 from tests.support.sites.protect_process import HANG_S, SYNC, Process, site, until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 class Host:

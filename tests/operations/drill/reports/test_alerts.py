@@ -14,7 +14,7 @@ from tests.support.sites.protect_process import Site, site, until
 from threefold.assembly.bootstrap.reports import archive_of
 from threefold.operations.drill.result import DrillResult
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 async def _keep(here: Site, result: DrillResult) -> None:
@@ -34,7 +34,6 @@ async def _check_says(here: Site, code: int, *texts: str) -> None:
     await until(says, f"status {code} with {texts}", WAIT_S, lambda: outputs[-1])
 
 
-@pytest.mark.extra
 async def test_overdue_and_failed_drills_raise_alerts_until_one_passes(tmp_path) -> None:
     with mail_server(tmp_path) as mailbox, webhook() as hook:
 

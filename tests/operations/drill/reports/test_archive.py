@@ -19,7 +19,7 @@ from threefold.operations.drill.reports.stored import StoredReports
 from threefold.operations.drill.reports.verification import Selection, compare_with_stores, verify_files
 from threefold.storage.quorum.documents import StoredDocuments
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

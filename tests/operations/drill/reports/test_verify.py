@@ -24,7 +24,7 @@ from threefold.operations.drill.reports.folder import read_report, write_report
 from threefold.operations.drill.reports.signing import Signer, public_keys_in
 from threefold.operations.drill.reports.writing import write_files
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 OTHER_MASTER = bytes(range(1, 33))
 

@@ -66,7 +66,7 @@ async def test_a_cancelled_request_leaves_no_open_file(server, store, folder) ->
     assert not list(folder.rglob(".tmp*"))
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_busy_large_transfer_is_not_late_and_delays_no_small_create(server, connect) -> None:
     store = connect(server.config, log_timeout=2)
     await _answering(store)
@@ -128,7 +128,7 @@ async def test_the_progress_of_transfers_on_the_shared_connection_is_known(opens
     assert CONNECTIONS.is_downloading()
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_slow_login_does_not_count_towards_a_short_deadline(start, connect) -> None:
     store = connect(start(filtered=True, settings=f"ForceCommand sleep 4; {SERVER}").config)
     assert await answers_before_deadline({"S1": store}, lambda each: each.read("format"), 2) == {"S1": ABSENT}
@@ -143,7 +143,7 @@ async def test_a_background_upload_needs_no_second_connection(openssh, connect) 
         assert await _in_background(store, "packs/1") is CreateResult.CREATED
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize(("mbit", "queue_s", "loss"), [(2, 5, 0), (2, 0.1, 0.02), (0.06, 2, 0)])
 async def test_transfers_on_a_slow_line_are_sent_once_and_let_small_ones_pass(mbit, queue_s, loss, openssh, connect):
     if why := missing_requirement():

@@ -116,7 +116,7 @@ async def test_a_create_takes_two_round_trips(openssh, connect, monkeypatch) -> 
     assert len(flights) == 2
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_a_server_of_another_make_is_admitted_with_one_step_at_a_time(openssh, connect) -> None:
     store = connect(openssh.marked())
     await store.read("format")

@@ -29,7 +29,7 @@ def test_the_seeds_of_the_soak_have_every_kind_of_step() -> None:
     assert {step.kind for seed in IN_SOAK for step in generate(seed).steps} == set(Kind)
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "history",
     [
@@ -44,7 +44,7 @@ async def test_each_recovery_has_the_files_of_its_moment_or_says_what_differs(hi
     assert outcome.counts["protected moments"], outcome
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_it_finds_the_fault_of_the_released_build(fault: str, tmp_path: Path) -> None:
     history, mark, wrongness = FAULTS[fault]

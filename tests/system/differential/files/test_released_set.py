@@ -39,7 +39,7 @@ async def check_versions(site: FilesSite, marks: Sequence[Mark]) -> None:
             assert seen <= await listed_contents(site, path), path
 
 
-@pytest.mark.extra
+@pytest.mark.slow
 async def test_both_builds_give_the_same_files_before_and_after_the_upgrade(tmp_path: Path) -> None:
     released = released_program(RELEASED, tmp_path)
     async with files_site(History(1, BY_RELEASED), released) as site:
