@@ -18,6 +18,7 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from operator import attrgetter
 from typing import Any, Final, cast
 
@@ -33,6 +34,7 @@ MAX_CONNECTING: Final = 10
 _MAX_CONNECTING_URGENT: Final = MAX_CONNECTING + 20  # enough for the race of probe.py
 MAX_OPEN: Final = 96  # `threefold storage serve` accepts 512 connections of all its clients
 MAX_IDLE_S: Final = 15.0  # the network may drop an idle connection silently
+_MIN_RESTART_S: Final = 0.1  # a server that has answered so recently was not restarted since
 _MAX_BODY_BYTES: Final = 64 << 20
 _MAX_ERROR_BYTES: Final = 4096  # of an error response, which contains the error code
 _ANNOUNCEMENT: Final = frames.ANNOUNCEMENT.encode()
@@ -62,6 +64,7 @@ class ConnectionPool:
         """Create an empty pool for the server at ``host`` and ``port``. No connection is opened yet."""
         self.offers_frames = False  # the last response announced the frame stream (frame_stream.py)
         self.room: Room | None = None  # from the last response that reported it
+        self.heard_at = -inf  # when a connection of this pool has last received something
         self.opening_stream = asyncio.Lock()  # no commit waits for a frame stream, so they open one at a time
         self._host = host
         self._port = port
@@ -119,6 +122,8 @@ class ConnectionPool:
         """Open a connection to the server that the caller owns, with ``protocol``. Raises OSError if that fails."""
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_connection(lambda: protocol, self._host, self._port, ssl=self._tls)
+        if loop.time() - self.heard_at > _MIN_RESTART_S:
+            self.peer.reconnections += 1
         return transport
 
     def close_idle(self) -> None:
@@ -277,7 +282,7 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse the received bytes, and finish the current request when its response is complete or invalid."""
-        self._used_at = self._pool.peer.heard_at = self._loop.time()
+        self._used_at = self._pool.heard_at = self._pool.peer.heard_at = self._loop.time()
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):

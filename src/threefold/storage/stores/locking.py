@@ -33,6 +33,7 @@ from threefold.storage.stores.store import (
     Unknown,
     create_nowait,
     create_stream,
+    reconnections,
     reported_room,
 )
 
@@ -55,6 +56,11 @@ class LockingStore:
     def room(self) -> Room | None:
         """Return the room that the wrapped store has last reported."""
         return reported_room(self._store)
+
+    @property
+    def reconnections(self) -> int:
+        """Return how often the wrapped store has connected anew."""
+        return reconnections(self._store)
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         """Create the object, with a retention lock if its key has one of the prefixes to lock.

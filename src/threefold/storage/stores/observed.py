@@ -29,6 +29,7 @@ from threefold.storage.stores.store import (
     Unknown,
     create_nowait,
     create_stream,
+    reconnections,
     reported_room,
 )
 from threefold.storage.stores.traffic import Traffic
@@ -116,6 +117,11 @@ class ObservedStore:
     def room(self) -> Room | None:
         """Return the room that the wrapped store has last reported."""
         return reported_room(self._store)
+
+    @property
+    def reconnections(self) -> int:
+        """Return how often the wrapped store has connected anew."""
+        return reconnections(self._store)
 
     @property
     def hangs(self) -> bool:

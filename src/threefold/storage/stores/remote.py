@@ -153,6 +153,11 @@ class RemoteStore:
         """Return the room that the server has last reported on a direct connection."""
         return self._direct.pool.room if self._direct else None
 
+    @property
+    def reconnections(self) -> int:
+        """Return how often the server may have been restarted. obstore hides its connections, so its failures count."""
+        return self._peer.reconnections
+
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         """Create the object unless it exists, and return CREATED, EXISTS or Unknown.
 
@@ -453,6 +458,8 @@ class RemoteStore:
             answer = failure_of(error)
         if not isinstance(answer, Failure) or answer.status:
             self._peer.heard_at = asyncio.get_running_loop().time()
+        else:
+            self._peer.reconnections += 1
         return answer
 
     def _timeout_for(self, size: int) -> float:

@@ -182,6 +182,12 @@ def reported_room(store: ObjectStore) -> Room | None:
     return room
 
 
+def reconnections(store: ObjectStore) -> int:
+    """Return a number that changes whenever the store's server may have been restarted. This sends no request."""
+    count: int = getattr(store, "reconnections", 0)
+    return count
+
+
 def create_nowait(
     store: ObjectStore, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]
 ) -> bool:

@@ -81,6 +81,7 @@ class Peer:
         self.ports = ports
         self.answers = answers
         self.heard_at = -inf
+        self.reconnections = 0  # the clients count each sign that the server may have been restarted
         self._unanswered_at = deque([-inf] * _UNANSWERED_MIN, maxlen=_UNANSWERED_MIN)
         self._transfers: set[Deadline] = set()
         self._asking: asyncio.Task[None] | None = None

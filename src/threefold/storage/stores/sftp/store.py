@@ -46,7 +46,9 @@ class SftpStore:
         self._folder = Folder(sftp_address(config.name, config.url).folder)
         self._writer = Writer(self._folder, clock)
         self._lister = Lister(self._folder, clock)
+        self.reconnections = 0  # how many connections this store has used
         self._link: Link | None = None
+        self._first_session: Session | None = None  # that of the newest connection
         self._counts_copies = False  # a process that creates objects may count one that it reads as stored
         self._sweep: asyncio.Task[None | Unknown] | None = None
         self._swept_at = -inf
@@ -144,7 +146,13 @@ class SftpStore:
             self._writer = Writer(self._folder, self._clock)
         try:
             link = self._link
-            chosen = link.paced_session() if is_paced else nullcontext(await link.session(is_bulk=is_bulk))
+            session = await link.session(is_bulk=False)
+            if session is not self._first_session:
+                self._first_session = session
+                self.reconnections += 1
+            if is_bulk and not is_paced:
+                session = await link.session(is_bulk=True)
+            chosen = link.paced_session() if is_paced else nullcontext(session)
             async with chosen as session, session.places:
                 return await operation(session)
         except SftpFailure as failure:
