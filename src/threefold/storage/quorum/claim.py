@@ -9,14 +9,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.list_procedure import list_on_stores
 from threefold.storage.quorum.requests import Answers, Create, FanOut, Pause, Procedure, Read
-from threefold.storage.quorum.slot_view import GRACE_S, Scope
+from threefold.storage.quorum.slot_view import GRACE_S, Scope, read_slots
 from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject
 
 CATCH_UP: Final = "catch-up"
@@ -134,7 +134,22 @@ def _listed(scope: Scope, decisive: int) -> Procedure[int]:
                 seen.setdefault(number, set()).add(store)
 
     yield from list_on_stores(scope, object_keys.EPOCHS, QUORUM, receive)
-    return max((number for number, stores in seen.items() if len(stores) >= decisive), default=0)
+    listed = {number for number, stores in seen.items() if len(stores) >= decisive}
+    for number in sorted(listed, reverse=True):
+        if not skips_numbers(number, seen):
+            return number
+        (start,) = yield from read_slots(scope, number, [0])
+        if start.entry is not None:  # the listings lack the claims in between
+            return number
+    return 0
+
+
+def skips_numbers(number: int, holders: Mapping[int, Collection[str]]) -> bool:
+    """Decide whether a listed claim looks like a stray file: only one store has it, and lower claims are missing.
+
+    ``holders`` has the stores that list each claim. A claim is not authenticated, so its content shows nothing.
+    """
+    return len(holders[number]) < QUORUM and number > len(holders)
 
 
 def _created_on_quorum(answers: Answers) -> bool:

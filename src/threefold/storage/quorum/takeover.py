@@ -21,25 +21,29 @@ windows ahead; for a faster one, the distance doubles until the slot is empty.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
-from threefold.kernel.errors import Fenced, Refused
+from threefold.kernel.errors import Damaged, Fenced, Refused
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.claim import highest_claim
 from threefold.storage.quorum.constants import QUORUM, WINDOW
 from threefold.storage.quorum.history import window_of
 from threefold.storage.quorum.list_procedure import listed
 from threefold.storage.quorum.log_walk import LogState, SupersededError, check_membership, find_head, walk
-from threefold.storage.quorum.objects import SEAL_BYTES, Header, ObjectKind
-from threefold.storage.quorum.requests import Answers, FanOut, List, Pause, Procedure, Read
+from threefold.storage.quorum.objects import HEADER_BYTES, SEAL_BYTES, Header, ObjectKind
+from threefold.storage.quorum.requests import Answer, Answers, FanOut, List, Pause, Procedure, Read
 from threefold.storage.quorum.segments import RETRY_PAUSE_S
-from threefold.storage.quorum.slot_view import GRACE_S, Scope, SlotView, decode_answer, put, read_slots
-from threefold.storage.stores.store import Page, Unknown
+from threefold.storage.quorum.slot_view import GRACE_S, Scope, SlotView, put, read_slots
+from threefold.storage.stores.store import Gone, Page, Unreadable
 
 # How often an adopted entry is written to the stores that lack it. After that, its WAL is put into the new slot 0.
 _MAX_COPY_ATTEMPTS = 3
 # How often a slot must be read as damaged before it counts as damaged: damage in transit does not repeat.
 _MIN_DAMAGED_READS = 3
+# How often, and for how long each time, a single store is asked for the objects that it lists beyond the log's end.
+_MAX_SUSPECT_READS = 3
+_SUSPECTS_WAIT_S = 1.0
 
 
 def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
@@ -159,21 +163,48 @@ def _check_log_end(scope: Scope, epoch: int, found: LogState, window: int) -> Pr
 
     A writer has at most ``window`` unsettled slots. So if the log ends with slot 100 and the window is 8, an entry in
     slot 109 means that slot 101 was settled, and ending the log there would lose confirmed changes.
+
+    Only an authentic header of such an entry counts, because anything can be listed under its key. What a single store
+    does not deliver is given up after a few attempts: the take-over would also go on if that store were away.
     """
     last = found.last_recent_slot(epoch)
     suspects = yield from _listed_entries_after(scope, epoch, last + window)
+    attempts = 0
     while suspects:
-        answers = yield FanOut(tuple(suspects))
+        answers: Answers = yield FanOut(tuple(suspects), partial(_lacks_one_store_at_most, suspects), _SUSPECTS_WAIT_S)
         for place, request in enumerate(suspects):
-            found_there = decode_answer(scope.codec, answers.get(place))
-            if found_there is not None and not found_there.is_seal:
+            if _is_entry_after(scope, answers.get(place), epoch, last + window):
                 raise Refused(
                     f"{request.store} holds {request.key}, beyond the end of its epoch at slot {last}",
                     hint="nothing was truncated; do not change any of the three stores, and report this as a bug",
                 )
-        suspects = [read for place, read in enumerate(suspects) if isinstance(answers.get(place), Unknown)]
+        attempts += 1
+        if attempts >= _MAX_SUSPECT_READS and _lacks_one_store_at_most(suspects, answers):
+            return
+        suspects = _unanswered(suspects, answers)
         if suspects:
             yield Pause(RETRY_PAUSE_S)
+
+
+def _unanswered(reads: Sequence[Read], answers: Answers) -> list[Read]:
+    """Return the reads that are worth another attempt. A copy that its store calls unreadable is not."""
+    return [read for place, read in enumerate(reads) if not isinstance(answers.get(place), bytes | Gone | Unreadable)]
+
+
+def _lacks_one_store_at_most(reads: Sequence[Read], answers: Answers) -> bool:
+    """Decide whether all reads that still lack an answer concern the same store."""
+    return len({read.store for read in _unanswered(reads, answers)}) <= 1
+
+
+def _is_entry_after(scope: Scope, answer: Answer, epoch: int, slot: int) -> bool:
+    """Decide whether an answer is the authentic header of an entry of ``epoch`` in a slot after ``slot``."""
+    if not isinstance(answer, bytes):
+        return False
+    try:
+        header = scope.codec.open_header(answer)
+    except Damaged:
+        return False
+    return header.kind is ObjectKind.ENTRY and header.epoch == epoch and header.slot > slot
 
 
 def _listed_entries_after(scope: Scope, epoch: int, slot: int) -> Procedure[list[Read]]:
@@ -185,5 +216,5 @@ def _listed_entries_after(scope: Scope, epoch: int, slot: int) -> Procedure[list
     for place, store in enumerate(scope.stores):
         page = answers.get(place)
         if isinstance(page, Page):
-            reads += [Read(store, each.key) for each in page.objects if each.size > SEAL_BYTES]
+            reads += [Read(store, each.key, HEADER_BYTES) for each in page.objects if each.size > SEAL_BYTES]
     return reads
