@@ -56,7 +56,7 @@ def systems_folder() -> Path:
 def package_folder() -> Path | None:
     """Return the folder of the running version, if that comes from the Debian package or the archive."""
     folder = Path(sys.prefix).parent
-    return folder if (folder / _MARKER).exists() else None
+    return folder if os.path.exists(folder / _MARKER) else None  # noqa: PTH110 - `Path.exists` raises PermissionError
 
 
 def lasting_path(path: Path) -> Path:

@@ -26,12 +26,14 @@ from threefold.setup.home import admin_option
 
 _SUDO = Shell(sudo="sudo ", is_root=False, settings="--config F", folder="dr", system="dr")
 # Runs each argument as a command line of the user nobody, who may be unable to read Python's modules.
+# The installation seems to be in a private folder, as that of a clone in /root is.
 _AS_NOBODY = """
 import contextlib, os, sys
 import threefold.cli.check.run, threefold.cli.down.run, threefold.cli.status.run, threefold.cli.up.run
 import threefold.cli.shared.lost_settings
 from threefold.cli.main import make_app, run
 make_app()
+sys.prefix = os.path.abspath("dr/.venv")
 os.setuid(65534)
 for line in sys.argv[1:]:
     sys.argv = ["threefold", *line.split()]
