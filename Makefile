@@ -16,7 +16,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv compile demo test test-all test-turn test-slow containers scenarios durations lint format \
+.PHONY: help venv compile demo test test-all test-plan test-slow containers scenarios durations lint format \
   soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs reference screenshots release package lock clean
 
 help:  ## list the targets
@@ -58,12 +58,12 @@ test: $(STAMP)  ## run the quickest tests, in minutes; PYTEST="tests/kernel" run
 	@[ -d tests/kernel/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
 	@$(TESTS) $(BY_FILE) --quickest -m "not (slow or scenarios or soak)" $(PYTEST)
 
-test-all: compile patroni  ## run every test, as root, in parts; it resumes; PART=3 runs one, ARGS=--list shows them
+test-all: compile patroni  ## run every test, as root, as a release needs; it resumes; PART=3 runs one, ARGS=--list shows them
 	@$(BIN)/python -m tools.suite all $(if $(PART),--part $(PART)) $(ARGS)
 	@$(if $(PART)$(findstring --list,$(ARGS))$(findstring --part,$(ARGS)),,$(BIN)/python -m bench.quick)
 
-test-turn: compile patroni  ## run the part of the slow tests that CI runs for this commit
-	@$(BIN)/python -m tools.suite turn $(ARGS)
+test-plan: $(STAMP)  ## show what CI runs for this commit, and how long that takes; CI_BASE=origin/main
+	@$(BIN)/python -m tools.suite plan
 
 test-slow: patroni  ## run the slow tests of an area: PYTEST=tests/engine/guard; all of them take hours
 	@$(TESTS) --dist worksteal -m "slow and not (scenarios or podman or soak)" $(PYTEST)

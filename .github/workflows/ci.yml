@@ -26,13 +26,24 @@ jobs:
       command: .ci/run
       minutes: 90
 
+  all-tests:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]
+    uses: ./.github/workflows/on-debian.yml
+    with:
+      command: make test-all PART=${{ matrix.part }}
+      minutes: 120
+
   scheduled:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:
       fail-fast: false
       matrix:
         command:
-          - make test-all
+          - .venv/bin/python -m bench.quick
           - make soak PYTEST="--ci --no-skips"
           - make soak-scenarios PYTEST="--ci --no-skips"
           - make simulation ARGS="--minutes 60"
@@ -74,7 +85,7 @@ jobs:
 
   packages:
     if: github.event_name == 'push' && github.ref_type == 'tag'
-    needs: tests
+    needs: [tests, all-tests]
     uses: ./.github/workflows/on-debian.yml
     with:
       command: make release package

@@ -28,13 +28,15 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the tests of upgrades run released commits
+          fetch-depth: 0 # the tests of upgrades run released commits, and the history decides whose turn it is
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && .ci/install && make compile
       - run: ${{ inputs.command }}
+        env:
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
       - if: inputs.keep != ''
         uses: actions/upload-artifact@v7
         with:

@@ -113,6 +113,20 @@ def test_only_the_listed_tests_that_start_in_time_run_and_only_those_that_pass_a
     assert [line.split("\t")[1] for line in (tmp_path / "passed").read_text().splitlines()] == ["test_it.py::test_a"]
 
 
+def test_the_listed_tests_run_in_the_order_of_the_list(tmp_path: Path) -> None:
+    tests = "".join(f"def test_{name}(): fails(None, '{name}', 0)\n" for name in "abc")
+    (tmp_path / "list").write_text("".join(f"test_it.py::test_{name}\tinf\n" for name in "cab"))
+    assert run_ci(tmp_path, tests, "--only=list", jobs=1)[:2] == (True, "cab")
+
+
+def test_a_test_that_hangs_at_the_end_of_the_run_fails_with_a_report(tmp_path: Path) -> None:
+    hangs = "import threading, tests.support.time_limit as limit\nlimit._CLEANUP_S = 1\n"
+    hangs += "@pytest.mark.slow\ndef test_it(): threading.Event().wait()\n"
+    passed, _, output = run_ci(tmp_path, hangs, "-p tests.support.time_limit --stop-at=0")
+    assert not passed
+    assert "not finished within 1 s" in output
+
+
 @pytest.mark.parametrize("other", ["def test_slow(): pass", SLOW], ids=["passes", "is repeated"])
 def test_a_listed_test_that_does_not_exist_fails_the_run(tmp_path: Path, other: str) -> None:
     (tmp_path / "list").write_text("test_it.py::test_slow\ntest_it.py::test_gone\n")

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
+from tools.suite.parts import STARTS
 
 from tests.support import ROOT, conda
 
@@ -16,15 +17,19 @@ CI = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
 EVENTS = CI[True]  # YAML 1.1 reads the key `on` as a boolean
 
 
+def _needs(job: dict) -> set[str]:
+    needs = job.get("needs", [])
+    return {needs} if isinstance(needs, str) else set(needs)
+
+
 def _jobs_for(event: str, ref_type: str = "branch") -> set[str]:
-    """Return the jobs that run for an event, if all of them succeed. A job is skipped if the one that it needs is."""
+    """Return the jobs that run for an event, if all of them succeed. A job is skipped if one that it needs is."""
     assert event in EVENTS
     context = {"github": SimpleNamespace(event_name=event, ref_type=ref_type)}
     running: set[str] = set()
     for name, job in CI["jobs"].items():
         condition = job.get("if", "True").replace("&&", "and").replace("||", "or")
-        is_ready = "needs" not in job or job["needs"] in running
-        if is_ready and eval(condition, context):
+        if _needs(job) <= running and eval(condition, context):
             running.add(name)
     return running
 
@@ -48,13 +53,21 @@ def test_the_workflows_and_the_guide_for_contributors_name_existing_targets() ->
     [
         ("pull_request", "branch", {"tests"}),
         ("push", "branch", {"tests"}),
-        ("push", "tag", {"tests", "packages", "release"}),
-        ("schedule", "branch", {"scheduled", "buckets"}),
-        ("workflow_dispatch", "tag", {"scheduled", "buckets"}),
+        ("push", "tag", {"tests", "all-tests", "packages", "release"}),
+        ("schedule", "branch", {"all-tests", "scheduled", "buckets"}),
+        ("workflow_dispatch", "tag", {"all-tests", "scheduled", "buckets"}),
     ],
 )
 def test_each_event_runs_its_jobs(event: str, ref_type: str, jobs: set[str]) -> None:
     assert _jobs_for(event, ref_type) == jobs
+
+
+def test_a_release_needs_every_part_of_the_tests_on_its_own_code() -> None:
+    jobs = CI["jobs"]
+    assert _needs(jobs["release"]) == {"packages"}
+    assert _needs(jobs["packages"]) == {"tests", "all-tests"}
+    assert jobs["all-tests"]["with"]["command"] == "make test-all PART=${{ matrix.part }}"
+    assert jobs["all-tests"]["strategy"]["matrix"]["part"] == list(range(1 + len(STARTS)))
 
 
 def test_a_pull_request_is_tested_once_and_gets_no_secret_or_right_to_write() -> None:

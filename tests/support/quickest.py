@@ -1,6 +1,6 @@
 """Limits `make test` to the test files that fit into its time, by the durations in tests/durations.tsv.
 
-The limit does not apply if paths or ``--only`` name the tests. So CI runs the other files too.
+The limit does not apply if paths or ``--only`` name the tests. In CI, the other files take turns with the slow tests.
 """
 
 from __future__ import annotations
@@ -28,4 +28,4 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def pytest_terminal_summary(config: pytest.Config, terminalreporter: pytest.TerminalReporter) -> None:
     if _applies(config):
-        terminalreporter.write_line("hint: `make test PYTEST=tests` also runs the slowest files, as CI does")
+        terminalreporter.write_line("hint: `make test PYTEST=tests` also runs the slowest files")

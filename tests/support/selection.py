@@ -1,7 +1,8 @@
 """Options with which tools/suite lists the tests, runs some of them, and learns which have passed.
 
-The list of ``--only`` has one test in each line. After a tab, a line can have the latest time at which that test may
-start, in seconds since 1970. A test whose time is over is skipped. A listed test that is not found fails the run.
+The list of ``--only`` has one test in each line, in the order in which they are to run. After a tab, a line can have
+the latest time at which that test may start, in seconds since 1970. A test whose time is over is skipped. A listed test
+that is not found fails the run.
 """
 
 from __future__ import annotations
@@ -51,8 +52,10 @@ class _Only:
         """Saves each worker the import of the other files."""
         return True if collection_path.match("test_*.py") and collection_path not in self._files else None
 
+    @pytest.hookimpl(trylast=True)  # after the other plugins that sort
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        items[:] = [item for item in items if item.nodeid in self._latest_starts]
+        found = {item.nodeid: item for item in items}
+        items[:] = [found[name] for name in self._latest_starts if name in found]
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:

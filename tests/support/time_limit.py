@@ -10,9 +10,11 @@ import asyncio
 import faulthandler
 import gc
 import inspect
+import math
 import signal
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Iterator
 from contextlib import suppress
@@ -35,6 +37,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default=600.0,
         metavar="SECONDS",
         help=f"for each phase of a test (default: 600; 0: none); {_SLOW_FACTOR} times that for slow tests",
+    )
+    parser.addoption(
+        "--stop-at", type=float, default=math.inf, metavar="TIME", help="no limit ends later, in seconds since 1970"
     )
 
 
@@ -65,6 +70,7 @@ def _limited(item: pytest.Item) -> Iterator[None]:
     """At the limit, a coroutine is cancelled, so that it cleans up. What still runs is interrupted again and again."""
     slow = any(map(item.get_closest_marker, ("slow", "scenarios", "soak")))
     limit_s = item.config.getoption("time_limit") * (_SLOW_FACTOR if slow else 1)
+    limit_s = min(limit_s, max(_CLEANUP_S, item.config.getoption("stop_at") - time.time()))
     reports: list[str] = []
 
     def expire(*_: object) -> None:

@@ -1,1 +1,1 @@
-"""Runs the tests in parts, for `.ci/run`, `make test-all` and `make test-turn`. CONTRIBUTING.md describes them."""
+"""Runs the tests in parts, for `.ci/run`, `make test-plan` and `make test-all`. CONTRIBUTING.md describes them."""

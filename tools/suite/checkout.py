@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 import hashlib
+import math
 import os
 import secrets
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 
 import psutil
-from tools.suite.parts import CONTAINERS, Kind
+from tests.project.invariants.deliberate_faults import FAULTS
+from tools.suite.history import Commit
+from tools.suite.parts import Case, Kind, divide, file_of, needs_images, only_in_soak
+from tools.suite.record import read_durations
 
 ROOT = Path(__file__).parents[2]
+DURATIONS = ROOT / "tests/durations.tsv"
+# Every run also checks the table of the invariants, and that ten runs have room for all tests.
+_ALWAYS_IF_QUICK = "tests/project/invariants/test_guards.py"
+_ALWAYS = "tests/project/test_suite.py::test_ten_runs_have_room_for_all_tests_of_this_checkout"
+_KILL_AFTER_S = 3 * 60  # the time that stopped tests have for their reports
 
 
 def _git(*arguments: str) -> str:
@@ -28,9 +38,22 @@ def commit() -> str:
     return _git("rev-parse", "--verify", "--quiet", "HEAD").strip() or "0"
 
 
-def commit_times() -> list[int]:
-    """Returns when each commit of this branch was made, oldest first, in seconds since 1970."""
-    return list(map(int, _git("log", "--first-parent", "--reverse", "--no-show-signature", "--format=%ct").split()))
+def commits() -> list[Commit]:
+    """Returns the commits of this branch, oldest first."""
+    log = _git("log", "--first-parent", "--reverse", "--no-show-signature", "--format=%H %ct %s")
+    rows = (line.split(" ", 2) for line in log.split("\n") if line)
+    return [Commit(name, int(committed), subject) for name, committed, subject in rows]
+
+
+def common_ancestor(reference: str) -> str:
+    """Returns the newest commit that this branch shares with ``reference``, or nothing if git does not know that."""
+    return _git("merge-base", "--end-of-options", "HEAD", reference).strip()
+
+
+def changed_lines(base: str) -> dict[str, int]:
+    """Returns how many lines of each file were added or removed since a commit. A binary file counts as one."""
+    rows = (row.split("\t", 2) for row in _git("diff", "--numstat", "--no-renames", "-z", base).split("\0") if row)
+    return {path: 1 if added == "-" else int(added) + int(removed) for added, removed, path in rows}
 
 
 def state_of_code() -> str:
@@ -57,11 +80,20 @@ def collect() -> dict[str, list[str]]:
         return {test: marks.split() for test, _, marks in (line.rpartition("\t") for line in file)}
 
 
-def _succeeds(command: Sequence[str], within_s: float | None) -> bool:
-    """Runs a command. After ``within_s``, it kills the command with all its processes, and raises TimeoutError."""
+def parts() -> list[list[Case]]:
+    """Collects the tests, and returns the parts 0 to 10."""
+    marks = collect()
+    if never := only_in_soak(marks):
+        sys.exit("\n".join(["error: only `make soak` runs these functions:", *never, "hint: leave one case unmarked"]))
+    table_tests = [test for test, its in marks.items() if file_of(test) == _ALWAYS_IF_QUICK and not its]
+    return divide(marks, read_durations(DURATIONS), [_ALWAYS, *table_tests, *(fault.test for fault in FAULTS)])
+
+
+def _succeeds(command: Sequence[str], kill_at: float = math.inf) -> bool:
+    """Runs a command. At ``kill_at``, in seconds since 1970, it kills the command with all its processes."""
     with subprocess.Popen(command, cwd=ROOT) as process:
         try:
-            return process.wait(within_s) == 0
+            return process.wait(None if kill_at == math.inf else kill_at - time.time()) == 0
         except KeyboardInterrupt:
             process.wait()  # it has received the signal too, and stops its servers
             raise
@@ -70,28 +102,22 @@ def _succeeds(command: Sequence[str], within_s: float | None) -> bool:
             for each in [top, *top.children(recursive=True)]:
                 with suppress(psutil.NoSuchProcess):
                     each.kill()
-            raise TimeoutError from None
+            print(f"\nerror: `{' '.join(command[:3])}` was killed, because it takes far longer than expected")
+            return False
 
 
-def prepare(kind: Kind, within_s: float | None = None) -> bool:
-    """Installs the packages that these tests need, and builds their images. Returns whether that has worked.
-
-    Raises TimeoutError if the images take longer than ``within_s``. apt is never interrupted.
-    """
-    if kind != CONTAINERS:
-        return _succeeds([".ci/install"], None)
+def prepare(cases: Sequence[Case], stop_at: float = math.inf) -> bool:
+    """Installs the packages that these tests need, and builds their images. apt is never interrupted."""
+    if not needs_images(cases):
+        return _succeeds([".ci/install"])
     build = [sys.executable, "-m", "tests.support.containers.images"]
-    return _succeeds([".ci/install", "containers"], None) and _succeeds(build, within_s)
+    return _succeeds([".ci/install", "containers"]) and _succeeds(build, stop_at)
 
 
-def run_tests(kind: Kind, lines: Sequence[str], record: Path, *options: str, within_s: float | None = None) -> bool:
+def run_tests(kind: Kind, lines: Sequence[str], record: Path, *options: str, stop_at: float) -> bool:
     """Runs the tests of a list (tests/support/selection.py) under CI's rules. Returns whether they have passed."""
     with NamedTemporaryFile("w") as file:
         file.write("".join(f"{line}\n" for line in lines))
         file.flush()
-        command = [".ci/tests", kind.target, f"--only={file.name}", f"--record={record.relative_to(ROOT)}"]
-        try:
-            return _succeeds([*command, *options], within_s)
-        except TimeoutError:
-            print("\nerror: the tests were stopped, because they take far longer than recorded")
-            return False
+        selection = [f"--only={file.name}", f"--record={record.relative_to(ROOT)}", f"--stop-at={stop_at:.0f}"]
+        return _succeeds([".ci/tests", kind.target, *selection, *options], stop_at + _KILL_AFTER_S)

@@ -1,95 +1,102 @@
-"""Divides the tests into parts, and decides which tests of a part fit into the time that is left. Pure.
+"""Divides the tests into parts, and estimates how long tests take. Pure.
 
-The parts depend only on the tests and on tests/durations.tsv, so every machine finds the same ones for a commit.
+Every CI run has part 0, and one of the parts 1 to 10. A test's kind and name decide which one it is in. So no new test
+and no new duration moves another test into a part whose turn has just passed.
 """
 
 from __future__ import annotations
 
-import math
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from statistics import fmean
+from typing import NamedTuple
 
 Durations = Mapping[str, float]
+Marks = Mapping[str, Collection[str]]
 
-PART_S = 8 * 60  # what a part of the extra tests takes, on the machine that recorded the durations
-UNRECORDED_S = 30.0  # assumed for a new extra test
 QUICKEST_S = 3 * 60  # `make test` has five minutes; the rest is for collecting, and for a slower machine
-TURN_S = 3 * 3600
+IMAGES_S = 8 * 60  # building the images on a new machine, which no test's duration includes
+_BATCH_S = 45  # starting pytest's workers, and waiting for the last one
+_UNRECORDED_S = 30.0  # assumed for a new test in a folder without a similar one
+_LONG_S = 90  # a test that must start early, or its worker ends long after the others
 
 
-@dataclass(frozen=True)
-class Kind:
-    """A group of tests that one target of the Makefile runs, with so many workers."""
+class Kind(NamedTuple):
+    """A group of tests that one target of the Makefile runs. With ``by_file``, one worker runs a whole file."""
 
     target: str
     workers: int
-    extra: bool = False
+    by_file: bool = False
 
 
-QUICK, LONG = Kind("test", 4), Kind("test-slow", 3)
-EXTRA = Kind("test-slow", 3, extra=True)
-EXTRA_SCENARIOS = Kind("scenarios", 1, extra=True)  # the switches run one at a time
-CONTAINERS = Kind("containers", 2, extra=True)
+QUICK = Kind("test", 4, by_file=True)
+SLOW = Kind("test-slow", 3)
+SCENARIOS = Kind("scenarios", 2)
+CONTAINERS = Kind("containers", 2, by_file=True)
+
+# Where the parts 1 to 10 begin, among the tests sorted by target and name. CONTRIBUTING.md says how to move a start.
+STARTS = (
+    (CONTAINERS, ""),
+    (CONTAINERS, "tests/system/containers/test_package.py::test_the_r"),
+    (CONTAINERS, "tests/system/containers/test_u"),
+    (SCENARIOS, ""),  # and the quick tests that `make test` leaves out
+    (SLOW, "tests/crm/exchange"),
+    (SLOW, "tests/engine/protect/test_st"),
+    (SLOW, "tests/operations/offsite_plan"),
+    (SLOW, "tests/project/invariants"),
+    (SLOW, "tests/system/acceptance/test_sftp"),
+    (SLOW, "tests/system/life"),
+)
 
 
 @dataclass(frozen=True)
-class Part:
-    number: int
-    kind: Kind
-    tests: tuple[str, ...]
+class Case:
+    """A test, with its kind and the seconds that it is expected to take."""
 
-    def __str__(self) -> str:
-        first, last = (test.removeprefix("tests/").rpartition(".py::")[0] for test in (self.tests[0], self.tests[-1]))
-        span = first if first == last else f"{first} to {last}"
-        return f"part {self.number} ({span if self.kind.extra else f'make {self.kind.target}'})"
+    name: str
+    kind: Kind
+    seconds: float
+
+
+def file_of(test: str) -> str:
+    return test.partition("::")[0]
+
+
+def folder_of(path: str) -> str:
+    return file_of(path).rpartition("/")[0]
 
 
 def function_of(test: str) -> str:
     return test.partition("[")[0]
 
 
-def only_in_soak(marks: Mapping[str, Collection[str]]) -> list[str]:
+def only_in_soak(marks: Marks) -> list[str]:
     """Returns the test functions that no part would run, because each of their cases has the mark `soak`."""
     in_parts = {function_of(test) for test, its in marks.items() if "soak" not in its}
     return sorted(set(map(function_of, marks)) - in_parts)
 
 
 def _kind(marks: Collection[str]) -> Kind:
-    if "scenarios" in marks:
-        return EXTRA_SCENARIOS
-    if "slow" in marks and "invariant" not in marks:
-        return CONTAINERS if "podman" in marks else EXTRA
-    return LONG if "slow" in marks else QUICK
+    for mark, kind in (("podman", CONTAINERS), ("scenarios", SCENARIOS), ("slow", SLOW)):
+        if mark in marks:
+            return kind
+    return QUICK
 
 
-def divide(marks: Mapping[str, Collection[str]], durations: Durations) -> list[Part]:
-    """Returns the two parts of every CI run, and then the extra ones. ``marks`` has all tests with their marks."""
-    tests: dict[Kind, list[str]] = defaultdict(list)
-    for test in sorted(marks, key=lambda test: test.partition("::")[0]):  # a file's tests keep their order
-        if "soak" not in marks[test]:
-            tests[_kind(marks[test])].append(test)
-    groups = [(kind, tests[kind]) for kind in (QUICK, LONG)]
-    for kind in (EXTRA, EXTRA_SCENARIOS, CONTAINERS):
-        groups += [(kind, piece) for piece in _cut(tests[kind], durations, PART_S * kind.workers)]
-    filled = [(kind, group) for kind, group in groups if group]
-    return [Part(number, kind, tuple(group)) for number, (kind, group) in enumerate(filled, start=1)]
+def _cases(marks: Marks, durations: Durations) -> list[Case]:
+    """Returns the tests that CI runs. A new one is expected to take as long as those of its kind in its folder."""
+    kinds = {test: _kind(its) for test, its in marks.items() if "soak" not in its}
+    similar: dict[tuple[str, Kind], list[float]] = defaultdict(list)
+    for test in kinds.keys() & durations.keys():
+        similar[folder_of(test), kinds[test]].append(durations[test])
 
+    def assumed_s(test: str) -> float:
+        return fmean(similar[folder_of(test), kinds[test]] or [0.0 if kinds[test] == QUICK else _UNRECORDED_S])
 
-def _cut(tests: Sequence[str], durations: Durations, max_s: float) -> list[list[str]]:
-    """Cuts the tests into pieces of similar duration. Neighbours stay together, because they share servers."""
-    total_s = seconds_of(tests, durations)
-    pieces: list[list[str]] = [[] for _ in range(max(1, math.ceil(total_s / max_s)))]
-    before_s = 0.0
-    for test in tests:
-        pieces[int(len(pieces) * before_s / (total_s + 1))].append(test)
-        before_s += durations.get(test, UNRECORDED_S)
-    return pieces
-
-
-def seconds_of(tests: Iterable[str], durations: Durations) -> float:
-    return sum(durations.get(test, UNRECORDED_S) for test in tests)
+    return [Case(test, kind, durations[test] if test in durations else assumed_s(test)) for test, kind in kinds.items()]
 
 
 def quickest(tests: Iterable[str], durations: Durations) -> set[str]:
@@ -99,7 +106,7 @@ def quickest(tests: Iterable[str], durations: Durations) -> set[str]:
     """
     files: dict[str, dict[str, float]] = defaultdict(dict)
     for test in tests:
-        files[test.partition("::")[0]][test] = durations.get(test, 0.0)
+        files[file_of(test)][test] = durations.get(test, 0.0)
     room_s: float = QUICKEST_S * QUICK.workers
     chosen: set[str] = set()
     for file in sorted(files.values(), key=lambda file: fmean(file.values())):
@@ -109,42 +116,81 @@ def quickest(tests: Iterable[str], durations: Durations) -> set[str]:
     return chosen
 
 
-def count_turns(commit_times: Iterable[int]) -> int:
-    """Counts the turns in a history, oldest commit first. A turn ends with the first commit `TURN_S` after its start.
+def divide(marks: Marks, durations: Durations, always: Collection[str]) -> list[list[Case]]:
+    """Returns the parts 0 to 10. Part 0 has the tests of `make test`, and those of ``always``."""
+    cases = _cases(marks, durations)
+    first = quickest([case.name for case in cases if case.kind == QUICK], durations) | set(always)
+    parts: list[list[Case]] = [[] for _ in range(1 + len(STARTS))]
+    for case in cases:
+        parts[0 if case.name in first else bisect_right(STARTS, (case.kind, case.name))].append(case)
+    return parts
 
-    CI remembers nothing, so the history has to say whose turn it is. The number of commits would jump with each push,
-    and the date with each pause. This count grows by at most one for a push of up to `TURN_S` of work.
+
+def batches(cases: Iterable[Case]) -> dict[Kind, list[Case]]:
+    """Returns the tests of each kind, in the order in which pytest is to get them. The quick ones come first."""
+    groups: dict[Kind, list[Case]] = {kind: [] for kind in (QUICK, SLOW, SCENARIOS, CONTAINERS)}
+    for case in cases:
+        groups[case.kind].append(case)
+    return {
+        kind: _longest_files_first(group) if kind.by_file else _long_tests_first(group, kind.workers)
+        for kind, group in groups.items()
+        if group
+    }
+
+
+def _longest_files_first(cases: Sequence[Case]) -> list[Case]:
+    seconds: dict[str, float] = defaultdict(float)
+    for case in cases:
+        seconds[file_of(case.name)] += case.seconds
+    return sorted(cases, key=lambda case: (-seconds[file_of(case.name)], file_of(case.name)))
+
+
+def _long_tests_first(cases: Sequence[Case], workers: int) -> list[Case]:
+    """Orders tests so that each worker begins with long ones. The others keep their neighbours, which share servers.
+
+    xdist's `worksteal` gives each worker a consecutive share of the list. An idle worker takes from the end of a share.
     """
-    turns, began = 0, -math.inf
-    for committed in commit_times:
-        if committed - began >= TURN_S:
-            turns, began = turns + 1, committed
-    return turns
+    sizes = [(len(cases) + worker) // workers for worker in range(workers)]
+    shares: list[list[Case]] = [[] for _ in sizes]
+    for case in sorted((case for case in cases if case.seconds >= _LONG_S), key=lambda case: -case.seconds):
+        with_room = [share for share, size in zip(shares, sizes, strict=True) if len(share) < size]
+        min(with_room, key=lambda share: sum(each.seconds for each in share)).append(case)
+    short = (case for case in cases if case.seconds < _LONG_S)
+    for share, size in zip(shares, sizes, strict=True):
+        share.extend(islice(short, size - len(share)))
+    return [case for share in shares for case in share]
 
 
-def turn_of(parts: Sequence[Part], turns: int) -> Part:
-    """Returns the extra part that CI runs for a history with so many turns."""
-    extra = [part for part in parts if part.kind.extra]
-    return extra[turns % len(extra)]
+def needs_images(cases: Iterable[Case]) -> bool:
+    return any(case.kind == CONTAINERS for case in cases)
 
 
-def slowness(measured: Durations, recorded: Durations) -> float:
-    """Returns how many times longer than recorded the tests take on this machine, and at least 1."""
-    both = measured.keys() & recorded.keys()
-    return max(1.0, seconds_of(both, measured) / max(1.0, seconds_of(both, recorded)))
+def seconds_of(cases: Iterable[Case]) -> float:
+    """Estimates how long these tests take from start to end, with the images that they need."""
+    pieces: dict[Kind, dict[str, float]] = defaultdict(lambda: defaultdict(float))  # each runs in one worker
+    for case in cases:
+        pieces[case.kind][file_of(case.name) if case.kind.by_file else case.name] += case.seconds
+    return IMAGES_S * (CONTAINERS in pieces) + sum(
+        _BATCH_S + max(sum(each.values()) / kind.workers, *each.values()) for kind, each in pieces.items()
+    )
 
 
-def fitting(part: Part, durations: Durations, seconds: float, commit: int) -> list[str]:
-    """Returns the tests of a part that its workers can finish in so many seconds.
+def fitting(cases: Iterable[Case], seconds: float) -> list[Case]:
+    """Goes through the tests in their order, and returns each that still fits into so many seconds.
 
-    The commit decides where the choice begins, so that a slow machine does not always leave the same tests.
+    A short test that does not fit excludes the rest of its file: its time may be the start of servers that they share.
     """
-    first = commit % len(part.tests)
-    room_s = seconds * part.kind.workers
-    chosen = set()
-    for test in part.tests[first:] + part.tests[:first]:
-        needs_s = durations.get(test, UNRECORDED_S)
-        if needs_s <= min(seconds, room_s):
-            chosen.add(test)
-            room_s -= needs_s
-    return [test for test in part.tests if test in chosen]
+    chosen: list[Case] = []
+    ended: set[str] = set()
+    for case in cases:
+        if file_of(case.name) not in ended and seconds_of([*chosen, case]) <= seconds:
+            chosen.append(case)
+        elif case.seconds < _LONG_S:
+            ended.add(file_of(case.name))
+    return chosen
+
+
+def slowness(cases: Iterable[Case], measured: Durations) -> float:
+    """Returns how many times longer than expected the tests have taken on this machine, and at least 1."""
+    known = [case for case in cases if case.name in measured]
+    return max(1.0, sum(measured[case.name] for case in known) / max(1.0, sum(case.seconds for case in known)))

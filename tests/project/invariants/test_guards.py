@@ -41,14 +41,6 @@ def test_each_fault_fits_the_source() -> None:
 
 
 @pytest.mark.slow
-def test_every_ci_run_includes_the_tests() -> None:
-    tests = {fault.test for fault in FAULTS}
-    command = [*_PYTEST, "--collect-only", "-m", "not soak", *{test.partition("::")[0] for test in tests}]
-    listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    assert tests - set(listed.splitlines()) == set()
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS, ids=str)
 def test_the_test_fails_with_the_fault(fault: Fault) -> None:
     home = folder("tf-fault-")
