@@ -25,16 +25,25 @@ from threefold.kernel.output.user_shell import program_for_sudo
 from threefold.setup.home import admin_option
 
 _SUDO = Shell(sudo="sudo ", is_root=False, settings="--config F", folder="dr", system="dr")
-# Runs each argument as a command line of the user nobody, who may be unable to read Python's modules.
-# The installation seems to be in a private folder, as that of a clone in /root is.
+# Runs each argument as a command line of the user nobody. The checkout or Python may be in a private folder, such as
+# /root, so imports keep root's rights. The installation always seems to be in such a folder.
 _AS_NOBODY = """
-import contextlib, os, sys
+import builtins, contextlib, os, sys
 import threefold.cli.check.run, threefold.cli.down.run, threefold.cli.status.run, threefold.cli.up.run
-import threefold.cli.shared.lost_settings
 from threefold.cli.main import make_app, run
+
+def import_as_root(*arguments, plain_import=builtins.__import__, **options):
+    user = os.geteuid()
+    os.seteuid(0)
+    try:
+        return plain_import(*arguments, **options)
+    finally:
+        os.seteuid(user)
+
 make_app()
+builtins.__import__ = import_as_root
 sys.prefix = os.path.abspath("dr/.venv")
-os.setuid(65534)
+os.setresuid(65534, 65534, 0)
 for line in sys.argv[1:]:
     sys.argv = ["threefold", *line.split()]
     with contextlib.suppress(SystemExit):
