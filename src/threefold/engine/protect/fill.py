@@ -253,24 +253,22 @@ class _Pass:
         return there
 
     async def unbundle(self, source: ObjectStore, have: set[str]) -> None:
-        """Give an emptied target the entries in the short bundles of its only source, except the keys in ``have``.
+        """Give the target the entries in the short bundles of its only source, except the keys in ``have``.
 
-        Otherwise both stores would lack these slots, and a take-over would end the log before them.
+        A target that was emptied or set back lacks them, and a bundle never counts as one of an entry's two copies.
         """
-        if isinstance(await self._target.read(object_keys.FORMAT), bytes):
-            return
         keys = await list_keys(source, object_keys.BUNDLES)
         self.complete = self.complete and keys is not None
         scope = Scope((source.name,), self._codec, "")
         for epoch, slots in filter(None, map(object_keys.short_bundle_of, sorted(keys or ()))):
+            if all(object_keys.slot_key(epoch, slot) in have for slot in slots):
+                continue
             key = object_keys.short_bundle_key(epoch, slots)
             bundle = await source.read(key)
             entries = entries_in(scope, epoch, slots.start, slots, bundle)
             self._unbundled = {object_keys.slot_key(*entry.position): entry.body for entry in entries}
             await self.copy(source, sorted(self._unbundled.keys() - have))
-            is_damaged = isinstance(bundle, bytes) and not entries
-            is_needed = any(object_keys.slot_key(epoch, slot) not in have for slot in slots)
-            if is_damaged and is_needed:
+            if isinstance(bundle, bytes) and not entries:
                 self.damaged.add(key)
                 self.complete = False
             if isinstance(bundle, Unknown) or self.target_fails:

@@ -1,9 +1,11 @@
 """Reads slots for a walk of the log, and takes from short bundles what the slots alone do not show. Pure.
 
-A store that was spared has short bundles instead of entries (short_bundles.py). They matter in three cases: that store
-is read alone, the other copies are damaged or lost, or many entries seem to have one copy. Only then are they listed.
+A store that was spared has short bundles instead of entries (short_bundles.py). They are listed before a slot counts
+as empty, because the other store may have lost the entry or returned to an older state. They also save copying where
+many entries seem to have one copy.
 
-An entry in an authentic bundle is settled. A bundle that a listing misses changes nothing: the slots decide as before.
+An entry in an authentic bundle is settled. While at most one store is faulty, the slots alone have the whole log, so a
+bundle that a listing misses changes nothing.
 """
 
 from __future__ import annotations
@@ -40,8 +42,8 @@ class BundledSlots:
             yield from self._read_bundles(scope, slots)
         unbundled = [slot for slot in slots if (epoch, slot) not in self._entries]
         views = (yield from read_slots(scope, epoch, unbundled)) if unbundled else []
-        if epoch != self._listed_epoch and _are_in_doubt(scope, views):
-            yield from self._list(scope, epoch, slots[0])
+        if epoch != self._listed_epoch and (doubted := _doubted_slots(scope, views)):
+            yield from self._list(scope, epoch, doubted[0])
             yield from self._read_bundles(scope, slots)
         by_slot = {view.slot: view for view in views}
         views = [by_slot.get(slot) or SlotView(epoch, slot) for slot in slots]
@@ -52,7 +54,7 @@ class BundledSlots:
         return views
 
     def _list(self, scope: Scope, epoch: int, first: int) -> Procedure[None]:
-        """Find the short bundles of an epoch from the slot ``first`` on. A store that is read alone has to answer."""
+        """Find the short bundles of an epoch from the slot ``first`` on."""
         self._listed_epoch = epoch
         self._unread = []
         after = dict.fromkeys(scope.stores, object_keys.short_bundles_from(epoch, first))
@@ -86,22 +88,26 @@ class BundledSlots:
             for place, (held, _) in enumerate(due):
                 entries = entries_in(scope, self._listed_epoch, held.start, held, answers.get(place))
                 self._entries.update((entry.position, entry) for entry in entries)
-            if scope.decisive >= QUORUM and all(isinstance(each, Unknown) for each in answers.values()):
+            if _has_spare_store(scope) and all(isinstance(each, Unknown) for each in answers.values()):
                 self._unread = []  # a store that has stopped answering must not delay each further read
             due = [each for place, each in enumerate(due) if _must_be_repeated(scope, answers.get(place))]
             if due:
                 yield Pause(RETRY_PAUSE_S)
 
 
-def _are_in_doubt(scope: Scope, views: Sequence[SlotView]) -> bool:
-    """Decide whether short bundles could say more about these slots than the stores' answers do."""
-    if scope.thorough or scope.decisive < QUORUM:
-        return not all(view.is_placed(scope) for view in views)
-    if any(view.entry is None and view.damaged for view in views):
-        return True
-    return sum(view.lacks_a_copy(scope) for view in views) > FEW_SINGLE_COPIES
+def _doubted_slots(scope: Scope, views: Sequence[SlotView]) -> list[int]:
+    """Return the slots about which short bundles could say more than the stores' answers do."""
+    has_many_single_copies = sum(view.lacks_a_copy(scope) for view in views) > FEW_SINGLE_COPIES
+    if has_many_single_copies or scope.thorough or scope.decisive < QUORUM:
+        return [view.slot for view in views if not view.is_placed(scope)]
+    return [view.slot for view in views if view.entry is None]
+
+
+def _has_spare_store(scope: Scope) -> bool:
+    """Decide whether the walk has more stores than it needs, so that it can do without one that fails."""
+    return len(scope.stores) > scope.decisive
 
 
 def _must_be_repeated(scope: Scope, answer: object) -> bool:
-    """Decide whether a request has failed on a store that is read alone. Giving up would end its log too early."""
-    return scope.decisive < QUORUM and isinstance(answer, Unknown) and not isinstance(answer, Unreadable)
+    """Decide whether a request has failed on a store that the walk needs. Giving up could end the log too early."""
+    return not _has_spare_store(scope) and isinstance(answer, Unknown) and not isinstance(answer, Unreadable)
