@@ -89,6 +89,8 @@ class _System:
         self.stores = stores = {name: _CountingStore(name, self.requests) for name in _NAMES}
         scope = Scope(_NAMES, Codec(_KEYRING, 7), "0a" * 16)
         first = scope.codec.encode(Header(ObjectKind.START, 1, 0, scope.writer, 1), encode_start((), b""))
+        for store in stores.values():
+            store.objects[object_keys.slot_key(1, 0)] = first.body
         deps = Deployment(
             stores, HealthBook(stores), _KEYRING, SystemClock(), self._report, "", "", Durability(None), dict
         )

@@ -35,6 +35,7 @@ from threefold.kernel.output.notes import Detail
 from threefold.kernel.output.progress import Progress
 from threefold.setup.from_stores.successor import has_source, point_at_recovered, replace_switch
 from threefold.workflows.disaster.recovery import protected_server
+from threefold.workflows.disaster.rolled_back import without_rolled_back
 from threefold.workflows.disaster.takeover_checks import refuse_during_switch, refuse_unless_lost
 
 
@@ -67,7 +68,8 @@ async def _recover_all(given: RecoverOptions, arguments: Arguments) -> None:
 
     # The sets of files and the superuser's name are read in the background, while the database is recovered.
     async with (
-        given.open("recover") as parts,
+        given.open("recover") as opened,
+        without_rolled_back(opened, given.from_store, is_latest=is_latest) as (parts, store_notes),
         files_recovery(parts, arguments.files, given.from_store, later=given.files_later) as recover_files,
         reading_superuser(parts, given.from_store) as superuser,
     ):
@@ -81,7 +83,7 @@ async def _recover_all(given: RecoverOptions, arguments: Arguments) -> None:
             _server_options(given, parts, arguments.overrides) as start,
         ):
             # The database.
-            request = _request(given, arguments, parts, start, lock_folder)
+            request = replace(_request(given, arguments, parts, start, lock_folder), notes=store_notes)
             run = partial(recover_now, stores=parts.stores, keyring=parts.keyring, clock=parts.clock, progress=progress)
             recovery = await recover_chosen(run, request, given, display)
             if recovery.promoted and not given.only:

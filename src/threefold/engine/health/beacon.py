@@ -117,6 +117,9 @@ class LeaderStatus:
     checks: Results = field(default_factory=dict)  # a later field; only faults and notes are stored
     line: LineReport | None = None  # a later field; None unless the line has been busy lately
     bundled: str = ""  # a later field: the store that gets its copies in bundles, to save requests
+    # A later field: the keys of objects that each store has confirmed (quorum/receipts.py). A store is identified by
+    # its incarnation, because another machine may give it another name.
+    receipts: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     @property
     def waits_for_line(self) -> bool:
@@ -140,7 +143,7 @@ def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
     record = leader_record(status) | {"settled": str(status.settled), "received": str(status.received)}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
     later |= {name: value for name in PACE_FIELDS if (value := record.pop(name))}
-    later |= {name: value for name in ("line", "bundled") if (value := record.pop(name))}
+    later |= {name: value for name in ("line", "bundled", "receipts") if (value := record.pop(name))}
     del record["checks"]
     if found := to_record(status.checks):
         later["checks"] = found

@@ -185,7 +185,8 @@ class Leader:
                 # Everything below was trimmed earlier; only the newest three spans can still hold covered entries.
                 spans = spans[-3:]
             self._trimmed = covered
-            await self.epoch.driver.run(trim(self.epoch.leadership.scope, spans, self.epoch.number, covered))
+            receipts = self.epoch.appender.receipts.last
+            await self.epoch.driver.run(trim(self.epoch.leadership.scope, spans, self.epoch.number, covered, receipts))
 
     def _trim_again(self) -> None:
         """Make the next trim start from the oldest epoch again, after a store was filled.

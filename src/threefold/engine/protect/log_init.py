@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import combinations
 
+from threefold.engine.health.rollbacks import find_rollbacks
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
@@ -23,6 +24,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.receipts import rollback_reason
 from threefold.storage.quorum.recovery_reader import agreed_format
 from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
 from threefold.storage.stores.confirm import KeyTaken, create_confirmed
@@ -42,6 +44,7 @@ class Log:
     silent: Mapping[str, str]
     incarnations: Mapping[str, str]  # the id of each member's content, at the time when the log was opened
     membership: Membership = INITIAL_MEMBERSHIP  # the membership by which the stores were chosen
+    rolled_back: Mapping[str, str] = field(default_factory=dict)  # the reason, for each store in an older state
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,17 +66,27 @@ async def open_or_create_log(
 ) -> Log:
     """Find the log in the stores and which stores vote. If there is no log and ``new`` is given, create it first.
 
-    Raises Refused or Unavailable, and BadInput if the log has another master key.
+    A store that was set back to an older state loses its vote, if the other two have kept their data. Otherwise the log
+    cannot go on without it. Raises Refused or Unavailable, and BadInput if the log has another master key.
     """
     driver = Driver(stores, clock)
-    statuses = await driver.run(read_store_statuses(tuple(stores)))
+    reading = driver.run(read_store_statuses(tuple(stores)))
+    statuses, shown = await asyncio.gather(reading, find_rollbacks(stores, keyring, clock))
+    rolled_back = {name: rollback_reason(key) for name, key in shown.lacking.items()}
+    for name, reason in rolled_back.items():
+        report("store lost", level="error", store=name, reason=reason)
+        if shown.has_quorum:
+            await revoke(stores[name])
     if new and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
         await _create_log(stores, statuses, keyring, clock, report, new)
         statuses = await driver.run(read_store_statuses(tuple(stores)))
+    if shown.has_quorum:
+        members = {name: each for name, each in statuses.members.items() if name not in rolled_back}
+        statuses = replace(statuses, members=members)
     agreed = agreed_format(statuses, keyring, QUORUM)
     await _key_can_be_recovered(stores, keyring)
     incarnations = {name: each.incarnation for name, each in statuses.members.items()}
-    return Log(agreed, tuple(statuses.members), statuses.silent, incarnations, membership)
+    return Log(agreed, tuple(statuses.members), statuses.silent, incarnations, membership, rolled_back)
 
 
 async def _key_can_be_recovered(stores: Mapping[str, ObjectStore], keyring: Keyring) -> None:
@@ -214,3 +227,12 @@ async def admit(store: ObjectStore, log: Format, clock: Clock) -> None:
     answer = await create_confirmed(store, object_keys.FORMAT, body)
     if isinstance(answer, Unknown):
         raise Unavailable(f"{store.name} did not accept the format object: {answer.reason}", hint="this is retried")
+
+
+async def revoke(store: ObjectStore) -> bool:
+    """Delete a store's ``format`` object, so that every process treats it as emptied. Returns whether that worked.
+
+    The caller has just seen that the other two stores have kept their data. In a bucket with versions, the object must
+    leave no delete marker, which would be a sign of an attack.
+    """
+    return await store.erase(object_keys.FORMAT) is None

@@ -1,11 +1,12 @@
 """Keeps the stores of an epoch complete and voting.
 
-It drops a store that lost its data, fills one that was away, and ends the epoch when another store can vote.
+It drops a store that lost its data or returned to an older state, fills one that was away, and ends the epoch when
+another store can vote.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 
 from threefold.engine.health.beacon import StoreLine
@@ -15,7 +16,7 @@ from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.epoch import WAITING_S, Epoch, MembershipChangeError, NewEpochError
 from threefold.engine.protect.fill import fill_voter
 from threefold.engine.protect.fill_later import SecondLook
-from threefold.engine.protect.log_init import Log, admit
+from threefold.engine.protect.log_init import Log, admit, revoke
 from threefold.engine.protect.store_replacement import JoiningStore
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
@@ -24,6 +25,7 @@ from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules, the_line
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.deferred_entries import first_deferred_key
+from threefold.storage.quorum.receipts import exists, read_receipts, rollback_reason
 from threefold.storage.quorum.requests import Answer
 from threefold.storage.quorum.send_queue import SendQueue
 from threefold.storage.quorum.store_status import Format, read_store_statuses
@@ -52,18 +54,22 @@ class Voters:
         self._filled_bytes = dict.fromkeys(epoch.leadership.scope.stores, 0)
         self._filling = ""
         self._away: set[str] = set()  # stores that did not answer for a while: may also lack objects of other writers
-        self._lost: dict[str, str] = {}
+        self._lost = {name: why for name, why in self._log.rolled_back.items() if name not in self._log.members}
+        self._gate = epoch.writer.gate
         self._maybe_misread: set[str] = set()  # lost stores that sent a wrong format object, and did not lack it
         self._refused: set[str] = set()  # stores that this epoch does not try to admit again
         self._second_looks = {name: SecondLook(the_line().route(each).speed) for name, each in deps.stores.items()}
         self._joining = joining
         # The store that has joined, until it has the entries that were deferred.
         self._joined = {deps.named.joining} if deps.named else set()
+        # The stores that were set back, and vote only because no other two can, until they are filled.
+        self._outdated = {name: why for name, why in self._log.rolled_back.items() if name in self._log.members}
 
     async def drop_emptied(self) -> None:
         """Keep checking each voting store's ``format`` object, and stop counting a store that has lost its data.
 
-        What such a store accepts proves nothing (store_status.py). Runs until cancelled.
+        What such a store accepts proves nothing (store_status.py). After a new connection, the store also has to show
+        its receipt, even if no entry is sent to it. Runs until cancelled.
         """
         while True:
             for name in list(self._appender.queues):
@@ -74,11 +80,27 @@ class Voters:
                         answer = again
                 if why := self._loss_in(name, answer):
                     self._appender.drop(name)
-                    self._lost[name] = why
+                    self._note_loss(name, why)
                     if answer is not ABSENT:
                         self._maybe_misread.add(name)
-                    self._deps.report("store lost", level="error", store=name, reason=why)
+                elif isinstance(answer, bytes):
+                    await self._ask_for_receipt(name)
             await self._until_check_is_due()
+
+    async def _ask_for_receipt(self, name: str) -> None:
+        """Have a store's receipt checked if that is due. Slot 0 is its first one, because the appender sends none."""
+        if self._gate.is_due(name):
+            self._gate.hold(name)
+        receipts = self._appender.receipts
+        start = object_keys.slot_key(self._epoch.number, 0)
+        if receipts.lacks_lasting(name) and exists(await self._deps.stores[name].read(start, length=1)):
+            receipts.note_lasting(name, start)
+
+    def _note_loss(self, name: str, why: str) -> None:
+        """Log once that a store has lost data, and keep the reason for the status."""
+        if self._lost.get(name) != why:
+            self._lost[name] = why
+            self._deps.report("store lost", level="error", store=name, reason=why)
 
     def _loss_in(self, name: str, answer: Answer) -> str:
         """Say how this answer to a read of ``format`` shows that the store has lost its data; "" if it does not."""
@@ -163,11 +185,16 @@ class Voters:
             self._filled_bytes[name] = dropped_bytes
             self._away.discard(name)
             self._joined.discard(name)
+            self._outdated.pop(name, None)
             on_filled()
 
     def _is_known_to_lack(self, name: str, queue: SendQueue) -> bool:
-        """Return whether a voting store has missed objects, was away, or has just joined."""
-        return queue.missing > self._filled_missing[name] or name in self._away | self._joined
+        """Return whether a voting store has missed objects, was away, or is behind for another reason."""
+        return queue.missing > self._filled_missing[name] or name in self._away or self._is_behind(name)
+
+    def _is_behind(self, name: str) -> bool:
+        """Return whether a store has voted since the start of the epoch without being complete."""
+        return name in self._joined or name in self._outdated
 
     def _log_needs_line(self) -> bool:
         """Decide whether filling pauses for the log. Without two working stores, commits may wait for the filling."""
@@ -201,7 +228,7 @@ class Voters:
             raise MembershipChangeError(after)
 
     async def _admit(self, name: str) -> None:
-        """Try to let a store vote that was silent when the epoch began, is new, or was emptied.
+        """Try to let a store vote that was silent when the epoch began, is new, was emptied or was set back.
 
         The store is normally filled first. Raises NewEpochError on success, because the store votes only from the next
         epoch on.
@@ -211,13 +238,18 @@ class Voters:
         # The same query as at the start of an epoch: a store that is too slow for it would end one epoch after another.
         seen = await self._epoch.driver.run(read_store_statuses(tuple(self._deps.stores)))
         found = seen.members.get(name)
-        if found is not None:
+        if found is not None and (name in self._gate.rolled_back or name in self._log.rolled_back):
+            may_vote = self._is_ours(name, found) and await self._prepare_rolled_back(name)
+        elif found is not None:
             may_vote = await self._prepare_returning(name, found)
         elif name in seen.uninitialised:
+            if name not in self._lost and name in self._gate.rolled_back:
+                self._note_loss(name, self._loss_in(name, ABSENT))
             may_vote = await self._prepare_empty(name)
         else:
             may_vote = False
         if may_vote:
+            self._appender.receipts.discard(name)
             self._deps.report("store votes again from the next epoch on", store=name)
             raise NewEpochError
 
@@ -232,6 +264,24 @@ class Voters:
         if self._epoch.stream.oldest_waiting() > WAITING_S:
             return True
         return await self._fill(name)
+
+    async def _prepare_rolled_back(self, name: str) -> bool:
+        """Take the vote from a store that was set back, or else fill it, and return whether it may vote.
+
+        If the other two stores have kept their data, it loses its ``format`` object, and is treated as emptied from the
+        next round on. Otherwise it keeps that object, because a log with a single voting store could never go on. It
+        then votes again when it has all that the remaining store can give.
+        """
+        if key := self._gate.rolled_back.get(name):
+            self._note_loss(name, rollback_reason(key))
+        receipts = self._appender.receipts.by_store()
+        others = {other: receipts.get(other, ()) for other in self._deps.stores if other != name}
+        shown = await self._epoch.driver.run(read_receipts(others))
+        if shown.has_quorum and await revoke(self._deps.stores[name]):
+            return False
+        if not shown.intact:  # no store can fill it: those that are left go on with what they have
+            return bool(shown.lacking)
+        return await self._fill(name, among=shown.intact)
 
     async def _prepare_empty(self, name: str) -> bool:
         """Fill and test a store that has no ``format`` object, give it one, and return whether it may vote.
@@ -266,12 +316,14 @@ class Voters:
         self._lost[name] = why
         self._deps.report("store may not vote", level="error", store=name, reason=why)
 
-    async def _fill(self, name: str, *, may_postpone: bool = False) -> bool:
+    async def _fill(self, name: str, *, may_postpone: bool = False, among: Collection[str] | None = None) -> bool:
         """Copy to the store ``name`` what it lacks from the other voting stores, and return whether it is complete.
 
-        With ``may_postpone``, copies that may still be on their way are left out.
+        With ``may_postpone``, copies that may still be on their way are left out. With ``among``, only these stores
+        have to be read.
         """
-        others = {other: queue for other, queue in self._appender.queues.items() if other != name}
+        needed = self._appender.queues if among is None else among
+        others = {other: queue for other, queue in self._appender.queues.items() if other != name and other in needed}
         sources = [self._deps.stores[other] for other, queue in others.items() if not queue.failures]
         counts = self._epoch.counted_entries()
         self._filling = name
@@ -331,7 +383,7 @@ class Voters:
             missing=missing,
             p50_ms=round(creates.p50 * 1000, 2) if creates else 0.0,
             p99_ms=round(creates.p99 * 1000, 2) if creates else 0.0,
-            reason=error or self._lost.get(name, "") or self._log.silent.get(name, ""),
+            reason=error or self._lost.get(name) or self._outdated.get(name) or self._log.silent.get(name, ""),
         )
 
     def _state_of(self, name: str, queue: SendQueue | None, refusal: str) -> str:
@@ -346,7 +398,7 @@ class Voters:
         if queue.failures or refusal:
             return "silent"
         if queue.missing <= self._filled_missing[name]:
-            return "behind" if name in self._joined else "voting"
+            return "behind" if self._is_behind(name) else "voting"
         # A store that has only had to wait for the line has not failed, and counts for commits all the time.
         return "filling" if name == self._filling and name in self._away else "behind"
 

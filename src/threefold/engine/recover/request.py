@@ -57,6 +57,7 @@ class RecoveryRequest:
     target: Target
     into: Path  # a new folder, or that of an interrupted recovery, which is continued
     only: str | None = None  # read only this store; a note says what that cannot prove
+    notes: Sequence[str] = ()  # what the caller has found out about the stores; a `Doubt` changes the verdict
     databases: Sequence[str] = ()  # recover only these databases; requires ``start`` and ``isolated``
     snapshot: str | None = None
     history: WantedHistory | None = None  # None: take the newest of several histories unasked, as a drill does

@@ -76,6 +76,8 @@ async def recover(
     Unavailable.
     """
     progress_log = RecordingProgress(progress, clock)
+    for note in request.notes:
+        progress_log.note(note)
     vault = Vault(only_store(stores, request.only), keyring, clock, note=progress_log.note)
     search = PointSearch(vault, stores, progress_log, open_log, request.target, request.protected, request.history)
     try:

@@ -23,6 +23,9 @@ trim.py deletes the entries that are in segments.
 claims an epoch, takeover.py ends the lower epochs, and start.py writes slot 0. If the primary cannot continue the log,
 a new part begins (parts.py). After a catch-up for Patroni, heirs.py says for which primary an epoch may begin.
 
+**A store in an older state.** receipts.py remembers what each store has last confirmed. After a new connection,
+receipt_gate.py holds back the store's answers until it has shown that object.
+
 **A recovery.** recovery_reader.py returns the extent of the log and its WAL. It finds the end of the log with
 read_procedure.py, which shares log_walk.py with the take-over: segments.py finds the newest segment, and
 walked_entries.py collects the entries after it, some of them from entry_cache.py. timelines.py decrypts PostgreSQL's

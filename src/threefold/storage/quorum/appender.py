@@ -41,6 +41,7 @@ from threefold.storage.quorum.dispatcher import Dispatcher, Encoded, Send
 from threefold.storage.quorum.history import window_of
 from threefold.storage.quorum.limits import LIMITS, AppenderLimits
 from threefold.storage.quorum.objects import Header, LogObject, ObjectKind, raw_frame
+from threefold.storage.quorum.receipts import Receipts
 from threefold.storage.quorum.requests import Answer, Create
 from threefold.storage.quorum.segments import segment_of
 from threefold.storage.quorum.send_queue import MAX_DAMAGED_READS, QueuedObject, SendQueue
@@ -101,6 +102,7 @@ class Appender:
         self.blocked = ""  # the reason, once an entry can never settle in this epoch
         # Every slot below this (epoch, slot) is in segments on two stores, and may be trimmed.
         self.covered: tuple[int, int] | None = None
+        self.receipts = Receipts(first.header)
         for part in recent:
             self._builder.feed(part)
 
@@ -338,6 +340,7 @@ class Appender:
         queue.retry_at = 0.0
         queue.reason = ""
         item.on.add(store)
+        self.receipts.note(store, item, self.covered)
         # Only the oldest entry can advance `settled`: the log ends at the first slot that a take-over seals.
         while self._unsettled and self._unsettled[0].is_settled:
             entry = self._unsettled.popleft()
@@ -461,7 +464,7 @@ class Appender:
         for bundle in self.dispatcher.bundler.closed:
             slots = range(bundle.entries[0].slot, bundle.entries[-1].slot + 1)
             key = object_keys.short_bundle_key(self._epoch, slots)
-            item = QueuedObject(key, b"", self.settled, None, only_for=bundle.store)
+            item = QueuedObject(key, b"", self.settled, None, slot=slots[-1], only_for=bundle.store)
             header = bundles.header(self._scope, self._epoch, slots.start)
             payload = bundles.joined([each.body for each in bundle.entries])
             sends.append(self.dispatcher.encode(item, header, (payload,)))

@@ -32,6 +32,7 @@ from threefold.storage.stores.store import (
     create_nowait,
     create_stream,
     hangs,
+    reconnections,
 )
 
 # The maximum number of abandoned reads of one store. Each holds a connection, and so a file descriptor.
@@ -121,6 +122,10 @@ class Driver:
     def create_stream(self, store: str, listener: StreamListener) -> CreateStream | None:
         """Open a stream for many small creates to one store, or return None if the store has no such streams."""
         return create_stream(self._stores[store], listener)
+
+    def reconnections(self, store: str) -> int:
+        """Return a number that changes whenever a store's server may have been restarted. Sends no request."""
+        return reconnections(self._stores[store])
 
     async def run(self, procedure: Procedure[T], *, timeout_s: float | None = None, heard: set[str] | None = None) -> T:
         """Run a procedure to its end and return its result.

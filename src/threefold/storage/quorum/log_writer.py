@@ -7,7 +7,7 @@ connection, or a task. A settled LSN is reported before any other work is done.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from math import inf
 
@@ -20,6 +20,7 @@ from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode, Encoded, Send
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.receipt_gate import ReceiptGate, TokenAnswers
 from threefold.storage.quorum.requests import Answer, Create
 from threefold.storage.stores.store import CreateStream, StreamListener
 
@@ -47,9 +48,11 @@ class LogWriter:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
         self._room = asyncio.Event()  # set when the buffer may have become smaller
+        self.gate = ReceiptGate(driver, appender, lambda answers: self._count(answers, clock.monotonic()))
         self._streams: dict[str, CreateStream] = {}
         for store in appender.queues:
-            listener = StreamListener(object_keys.LOG, self._on_answers, partial(self._connected, store))
+            on_answers = partial(self._on_answers, store)
+            listener = StreamListener(object_keys.LOG, on_answers, partial(self._connected, store))
             if (stream := driver.create_stream(store, listener)) is not None:
                 self._streams[store] = stream
 
@@ -87,6 +90,7 @@ class LogWriter:
             stream.close()
         tasks = list(self._tasks)
         await cancel_and_wait(*tasks)
+        await self.gate.close()
 
     def _start_all(self, sends: list[Send], now: float) -> None:
         """Start these requests: the create of an entry on its store's stream if possible, and all others singly."""
@@ -103,7 +107,7 @@ class LogWriter:
     def _start(self, send: Send) -> None:
         """Start one request outside a stream: a create without a task if its store allows that, or else in a task."""
         request = send.request
-        on_answer = partial(self._on_answer, send.token)
+        on_answer = partial(self._on_answer, send)
         if isinstance(request, Create) and not self._yields(request) and self._driver.create_nowait(request, on_answer):
             return
         task = self._loop.create_task(self._perform(send))
@@ -120,7 +124,7 @@ class LogWriter:
             answer = await self._driver.create_in_turn(send.request, self._need_of_segments)
         else:
             answer = await self._driver.perform(send.request)
-        self._on_answer(send.token, answer)
+        self._on_answer(send, answer)
 
     def _yields(self, request: Create) -> bool:
         """Decide whether this is the create of a segment that could delay commits on a slow line."""
@@ -134,11 +138,22 @@ class LogWriter:
             return Need.AWAITED
         return Need.PAUSED if self.appender.is_catching_up else Need.BACKGROUND
 
-    def _on_answer(self, token: int, answer: Answer | Encoded) -> None:
-        """Pass the answer to a single request to the appender, as `_on_answers` does for several."""
-        self._on_answers(((token, answer),), self._clock.monotonic())
+    def _on_answer(self, send: Send, answer: Answer | Encoded) -> None:
+        """Take the answer to a single request, as `_on_answers` does for several."""
+        answers = ((send.token, answer),)
+        if isinstance(send.request, Encode):
+            self._count(answers, self._clock.monotonic())
+        else:
+            self._on_answers(send.request.store, answers, self._clock.monotonic())
 
-    def _on_answers(self, answers: Sequence[tuple[int, Answer | Encoded]], now: float) -> None:
+    def _on_answers(self, store: str, answers: TokenAnswers, now: float) -> None:
+        """Count a store's answers, unless it first has to show that it has kept its data."""
+        if self.gate.is_due(store) and not self._closed:
+            self.gate.hold(store, answers)
+        else:
+            self._count(answers, now)
+
+    def _count(self, answers: TokenAnswers, now: float) -> None:
         """Pass answers to the appender, report a newly settled LSN, and then start the next requests.
 
         If the appender is fenced or blocked afterwards, `fenced` is set and nothing is reported.

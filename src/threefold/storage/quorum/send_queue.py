@@ -32,7 +32,7 @@ class QueuedObject:
     digest: bytes = b""  # an entry's SHA-256
     cut_at: float = 0.0  # when an entry was cut, in monotonic seconds
     first_copy_s: float = 0.0  # how long after that the first store had it
-    slot: int = 0
+    slot: int = 0  # of an entry, or the last one of a short bundle
     ahead_bytes: int = 0  # the size of all unsettled entries when this one was cut, including its own
     only_for: str = ""  # the store that gets a short bundle
     segment: bool = False

@@ -5,6 +5,7 @@ Never deleted:
 - seals that end an epoch: a stalled writer could otherwise create its entry in that slot and acknowledge it
 - claims
 - slot 0 of the newest three epochs: readers find the history there
+- each store's last receipt, until it has confirmed a later object (receipts.py)
 
 The keys to delete come from a listing, which also gives the size of each object. Seals are recognised by their size: no
 other object has it, and objects never change.
@@ -17,6 +18,8 @@ WAL is in segments on two stores, and every take-over continues after them.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.history import History
 from threefold.storage.quorum.objects import SEAL_BYTES
@@ -27,12 +30,14 @@ from threefold.storage.stores.store import Page
 _MIN_SLOT_ZEROS = 3
 
 
-def trim(scope: Scope, spans: History, epoch: int, covered: tuple[int, int]) -> Procedure[int]:
+def trim(
+    scope: Scope, spans: History, epoch: int, covered: tuple[int, int], receipts: Mapping[str, str] | None = None
+) -> Procedure[int]:
     """Delete the entries below ``covered``, an (epoch, slot) up to which segments on two stores have the WAL.
 
     ``spans`` are the epochs before ``epoch``, which is the current one. Slots after the last one of an older epoch are
-    kept: they contain seals, or entries that are not part of the log. Returns the number of entries whose deletion was
-    requested, added up over the stores.
+    kept: they contain seals, or entries that are not part of the log. So is the key that ``receipts`` has for a store.
+    Returns the number of entries whose deletion was requested, added up over the stores.
     """
     covered_epoch, covered_slot = covered
     epochs = [span.epoch for span in spans] + [epoch]
@@ -50,13 +55,14 @@ def trim(scope: Scope, spans: History, epoch: int, covered: tuple[int, int]) -> 
             below = last_slots[lower] + 1
             below_bundle = below // scope.bundle_slots + 1  # the epoch's last, incomplete bundle is covered too
         for store in scope.stores:
-            requested += yield from _trim_epoch(store, lower, first, below)
-            yield from _trim_bundles(store, lower, below_bundle, below)
+            receipt = (receipts or {}).get(store, "")
+            requested += yield from _trim_epoch(store, lower, first, below, receipt)
+            yield from _trim_bundles(store, lower, below_bundle, below, receipt)
     return requested
 
 
-def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int]:
-    """Delete the entries in the slots [first, below) of one epoch on one store, and keep the seals.
+def _trim_epoch(store: str, epoch: int, first: int, below: int, receipt: str) -> Procedure[int]:
+    """Delete the entries in the slots [first, below) of one epoch on one store, and keep the seals and the receipt.
 
     Returns the number of entries whose deletion was requested.
     """
@@ -71,7 +77,7 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int
         covered_keys = tuple(
             listed.key
             for slot, listed in slots
-            if slot is not None and first <= slot < below and listed.size > SEAL_BYTES
+            if slot is not None and first <= slot < below and listed.size > SEAL_BYTES and listed.key != receipt
         )
         if covered_keys:
             requested += len(covered_keys)
@@ -82,7 +88,7 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int
             return requested
 
 
-def _trim_bundles(store: str, epoch: int, below_number: int, below_slot: int) -> Procedure[None]:
+def _trim_bundles(store: str, epoch: int, below_number: int, below_slot: int, receipt: str) -> Procedure[None]:
     """Delete the bundles of an epoch on one store: those below a number, and the short ones below a slot."""
 
     def is_covered(key: str) -> bool:
@@ -98,7 +104,7 @@ def _trim_bundles(store: str, epoch: int, below_number: int, below_slot: int) ->
         page = answers.get(0)
         if not isinstance(page, Page) or not page.objects:
             return
-        if covered_keys := tuple(listed.key for listed in page.objects if is_covered(listed.key)):
+        if covered_keys := tuple(each.key for each in page.objects if is_covered(each.key) and each.key != receipt):
             yield FanOut((Delete(store, covered_keys),))
         after = page.objects[-1].key
         if page.last or not is_covered(after):

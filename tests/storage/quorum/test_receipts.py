@@ -1,0 +1,152 @@
+"""A store has to show what it has last confirmed: after a new connection, and to the reader of a beacon."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.storage.memory import MemoryStore
+from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, StoredData, initialize_stores
+from tests.support.waiting import outlast
+from threefold.engine.health import rollbacks
+from threefold.storage.quorum.object_keys import FORMAT, slot_key
+from threefold.storage.quorum.trim import trim
+from threefold.storage.stores.store import Unknown, Unreadable
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
+
+class Server(MemoryStore):
+    reconnections = 0
+    reads = 0
+    failure = None
+
+    async def read(self, key, **options):
+        self.reads += 1
+        await asyncio.sleep(0)
+        return self.failure or await super().read(key, **options)
+
+    def restart(self, image=None):
+        self.objects = dict(self.objects if image is None else image)
+        self.reconnections += 1
+
+
+class System(StoredData):
+    async def offer(self):
+        """Offers an entry while S3 is away, and returns whether it is confirmed."""
+        self.leading.appender.drop("S3")
+        self.leading.writer.offer(b"x" * 10)
+        await outlast(30)
+        return self.leading.appender.settled == self.leading.appender.received
+
+    def beacon(self):
+        receipts = self.leading.appender.receipts.by_store()
+        return SimpleNamespace(epoch=1, receipts={str(NAMES.index(name)): keys for name, keys in receipts.items()})
+
+    async def find(self, beacon, monkeypatch, stores=None):
+        async def read_leader(*_):
+            return beacon
+
+        monkeypatch.setattr(rollbacks, "read_leader", read_leader)
+        return await rollbacks.find_rollbacks(stores or self.stores, KEYRING, CLOCK)
+
+
+@pytest.fixture
+async def here(virtual_time):
+    """Slots 1 and 2 are on all stores, and ``image`` has S1 as it was after slot 1."""
+    here = System({name: Server(name) for name in NAMES})
+    await initialize_stores(here.stores)
+    here.leading = await EpochWriter(here.stores).begin()
+    await here.write(here.leading, 10)
+    here.image = dict(here.stores["S1"].objects)
+    await here.write(here.leading, 10)
+    yield here
+    await here.leading.end()
+
+
+async def test_an_open_connection_needs_no_check_and_a_new_one_needs_one(here):
+    server = here.stores["S1"]
+    before = server.reads
+    await here.write(here.leading, 1500)
+    assert server.reads == before
+    server.restart()
+    assert await here.offer()
+    assert await here.offer()
+    assert server.reads == before + 1
+
+
+async def test_a_store_that_lacks_only_its_last_entry_confirms_nothing(here):
+    here.stores["S1"].restart(here.image)
+    assert not await here.offer()
+    assert here.leading.writer.gate.rolled_back == {"S1": slot_key(1, 2)}
+
+
+async def test_a_failed_check_counts_for_nothing_and_is_repeated(here):
+    server = here.stores["S1"]
+    server.restart()
+    server.failure = Unknown("time-out")
+    assert not await here.offer()
+    assert not here.leading.writer.gate.rolled_back
+    server.failure = None
+    assert await here.offer()
+
+
+async def test_an_unreadable_receipt_is_no_roll_back(here):
+    here.stores["S1"].restart()
+    here.stores["S1"].failure = Unreadable("permission denied")
+    assert await here.offer()
+
+
+async def test_commits_go_on_if_each_request_opens_a_connection(here, monkeypatch):
+    server = here.stores["S1"]
+    monkeypatch.setattr(Server, "reconnections", property(lambda each: each.reads + len(each.objects)))
+    assert await here.offer()
+    assert await here.offer()
+    assert slot_key(1, 4) in server.objects
+
+
+async def test_a_trim_keeps_the_receipt_of_a_store_that_lags(here):
+    leading = here.leading
+    leading.appender.drop("S1")
+    await here.write(leading, 2 * SEGMENT)
+    await leading._driver.run(trim(leading.scope, (), 1, leading.appender.covered, leading.appender.receipts.last))
+    assert [key for key in here.stores["S1"].objects if key.startswith("log/")] == [slot_key(1, 0), slot_key(1, 2)]
+    assert slot_key(1, 2) not in here.stores["S2"].objects
+
+
+@pytest.mark.parametrize("names", [NAMES, ("S2", "S3", "S1")])
+async def test_a_beacon_shows_the_roll_back_under_any_name(here, names, monkeypatch):
+    here.stores["S1"].restart(here.image)
+    shown = await here.find(here.beacon(), monkeypatch, dict(zip(names, here.stores.values(), strict=True)))
+    assert (shown.lacking, shown.intact) == ({names[0]: slot_key(1, 2)}, set(names[1:]))
+
+
+async def test_a_silent_or_emptied_store_is_neither_intact_nor_rolled_back(here, monkeypatch):
+    del here.stores["S1"].objects[FORMAT]
+    here.stores["S2"].failure = Unknown("time-out")
+    shown = await here.find(here.beacon(), monkeypatch)
+    assert (shown.lacking, shown.intact) == ({}, {"S3"})
+
+
+@pytest.mark.parametrize("by_next_leader", [False, True])
+async def test_a_trim_after_the_beacon_is_no_roll_back(here, by_next_leader, monkeypatch):
+    beacon = here.beacon()
+    if by_next_leader:
+        await here.leading.end()
+        here.leading = await EpochWriter(here.stores).begin()
+    await here.write(here.leading, 2 * SEGMENT)
+    await here.leading.trim()
+    assert slot_key(1, 2) not in here.stores["S1"].objects
+    shown = await here.find(beacon, monkeypatch)
+    assert (shown.lacking, shown.intact) == ({}, set(NAMES))
+
+
+async def test_a_segment_shows_the_roll_back_when_the_last_entry_may_be_trimmed(here, monkeypatch):
+    await here.write(here.leading, 2 * SEGMENT)
+    beacon = here.beacon()
+    await here.write(here.leading, 2 * SEGMENT)
+    await here.leading.trim()
+    here.stores["S1"].restart(here.image)
+    assert (await here.find(beacon, monkeypatch)).lacking["S1"].startswith("wal/")
