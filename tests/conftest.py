@@ -22,6 +22,7 @@ pytest_plugins = [
 ]
 
 _IN_MEMORY = "/dev/shm"
+_ATTEMPTS = "THREEFOLD_ATTEMPTS_DIR"
 _ROOM = 6 * 2**30
 _SLOW_FIRST = (
     "system",
@@ -85,6 +86,7 @@ if key_derivation.RUN_FOLDER not in os.environ:
     _run_folder = os.environ[key_derivation.RUN_FOLDER] = tempfile.mkdtemp(prefix="tf-run-")
     atexit.register(shutil.rmtree, _run_folder, ignore_errors=True)
     atexit.register(shared_memory.remove_left_segments, time.time())
+    os.environ[_ATTEMPTS] = _run_folder  # for the processes of fixtures that outlive a test
     certificates.trust_one_authority(Path(_run_folder))
 key_derivation.install()
 page_caches.install()
@@ -98,6 +100,16 @@ def _free_line() -> None:
         vars(module.CONNECTIONS).update(vars(module.Connections()))
     if module := sys.modules.get("threefold.storage.stores.downlink"):
         vars(module.DOWNLINK).update(vars(module.Downlink()))
+
+
+@pytest.fixture(autouse=True)
+def _own_attempts(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Tests reuse ports, so each has its own record of the attempts to connect. Its processes inherit the variable."""
+    with tempfile.TemporaryDirectory(dir=os.environ[key_derivation.RUN_FOLDER], ignore_cleanup_errors=True) as folder:
+        monkeypatch.setenv(_ATTEMPTS, folder)
+        yield
+    if module := sys.modules.get("threefold.storage.stores.sftp.login"):
+        module._experiences.clear()
 
 
 @pytest.fixture

@@ -30,6 +30,8 @@ from threefold.service.roles import Role
 from threefold.service.systemctl import systemctl
 from threefold.service.unit_folder import units_of
 from threefold.service.units import Service
+from threefold.setup.home import Home
+from threefold.storage.stores.opening import await_room
 from threefold.supervisor import hand_over
 from threefold.supervisor.shutdown import servers, stop_up
 from threefold.supervisor.up_lock import is_free, read_holder
@@ -61,6 +63,11 @@ def check_hand_over(folder: Path, plan: Installation) -> None:
         )
 
 
+async def await_firewalls(folder: Path) -> None:
+    """Wait until the firewalls of the SFTP stores leave room for a trial, and so have admitted the services."""
+    await await_room({store.name: store.url for store in Home.at(folder).settings.store if store.is_sftp})
+
+
 async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callable[[str], None]) -> list[str]:
     """Return when `up` has ended, with the units that were started. Raises ThreefoldError."""
     started = [*_units(plan, Role.GUARD), *(each.enabled_unit for each in plan.services if each.bridged)]
@@ -68,6 +75,7 @@ async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callab
     try:
         await _start(started, clock)
         started += await _move_stores(folder, plan.services, clock, note)
+        await await_firewalls(folder)  # the services have to be connected before commits wait for them
         started += await _move_protection(folder, plan, started, clock, note)
     except ThreefoldError as error:
         raise ThreefoldError(f"{error.message}; `threefold up` keeps running", hint=error.hint) from None

@@ -19,6 +19,8 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.service.system_settings import load_variables
 from threefold.setup.existing_primary import ExistingPrimary
+from threefold.storage.stores.connecting.caller import connecting_as
+from threefold.storage.stores.connecting.policy import Role
 from threefold.storage.stores.store import Unknown
 
 _TAKE_OVER_S: Final = 45.0
@@ -27,7 +29,7 @@ _FIRST_SCAN_S: Final = 300.0  # a files agent compares its folders with the stor
 
 async def try_services(config: Path, standbys: Sequence[str]) -> None:
     """Use the stores and the primary, and wait for each of the standbys. Raises ThreefoldError."""
-    async with open_parts(load(config)) as parts:
+    async with connecting_as(Role.COMMAND), open_parts(load(config)) as parts:
         await _read_stores(parts)
         active = await active_site_reader(parts)()
     primary = ExistingPrimary((active.primary or primary_of(parts.settings)).dsn)

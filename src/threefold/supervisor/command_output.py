@@ -8,7 +8,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
-from threefold.kernel.output.notes import Detail, with_kind
+from threefold.kernel.output.notes import Detail, Waiting, with_kind
+from threefold.storage.stores.connecting.caller import CALLER
 
 # An error of the command is raised here with the same class, and so with the same exit code.
 _KINDS: Final = {error.kind: error for error in (BadInput, Refused, Fenced, Unavailable, Damaged, NotFound)}
@@ -30,6 +31,8 @@ class CommandOutput:
             self._result, self._error = found, None
         elif kind == "error":
             self._error = found
+        elif kind == "note" and found.get("waiting"):
+            CALLER.get().note(Waiting(found.get("text", "")))
         elif kind == "note":
             self._note(with_kind(f"  {found.get('text', '')}", found))
         elif kind == "progress" and not found.get("done"):

@@ -14,6 +14,7 @@ from threefold.cli.files.reopening import run_reopening
 from threefold.cli.shared.common import execute, until_signal
 from threefold.engine.files.storing.agent import Agent
 from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.storage.stores.connecting.policy import Role
 from threefold.workflows.serving.last_alert import LastAlert
 
 _SWITCH_INTERVAL_S: Final = 0.0005  # how long a confirmation waits for a thread that scans
@@ -24,7 +25,7 @@ def run_agent(given: RunOptions) -> None:
     return_large_blocks()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     agent = partial(agent_of, standby=given.standby, site=given.site, store_all=given.store_all)
-    execute(_run(given, standby, agent), given.output, logs=True)
+    execute(_run(given, standby, agent), given.output, logs=True, role=Role.URGENT)
     given.output.result({"stopped": True, "standby": standby}, f"the agent {standby} has stopped")
 
 

@@ -18,7 +18,7 @@ from threefold.kernel.installation import lasting_python, systemd_runs
 from threefold.service import install
 from threefold.service.account import run_threefold
 from threefold.service.install import Installation
-from threefold.service.take_over import check_hand_over, take_over, wait_for_successor
+from threefold.service.take_over import await_firewalls, check_hand_over, take_over, wait_for_successor
 from threefold.service.unit_folder import SYSTEM_UNITS
 from threefold.service.units import Runtime, Service
 
@@ -79,6 +79,7 @@ def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Pa
     if first and (problem := run_threefold(plan.runtime, account, *first)):
         raise BadInput(f"cannot create the bucket: {problem}", hint="--bucket is for the first installation only")
     if of_up and start and systemd_runs():
+        execute(await_firewalls(of_up), output)
         check_hand_over(of_up, plan)
     install.write_units(plan)
     if start and not systemd_runs():

@@ -27,6 +27,8 @@ from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.event_loop import EventLoop
 from threefold.service.notify import notify_ready
+from threefold.storage.stores.connecting.caller import connecting_as
+from threefold.storage.stores.connecting.policy import Role
 
 T = TypeVar("T")
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -144,19 +146,26 @@ def _is_interactive() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False, ready: bool = True) -> T:
+def execute(
+    work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False, ready: bool = True, role: Role = Role.COMMAND
+) -> T:
     """Run a verb's coroutine in a new event loop. Ctrl-C cancels it, and waits for its cleanup.
 
     ``logs``: log at the normal level, for verbs that run as servers. Otherwise only warnings are logged.
     ``ready``: a server reports to systemd that it has started. False if it calls `notify_ready` itself when it listens.
+    ``role``: how it connects to the stores. A command says when it waits for a firewall.
     """
     as_log = logs or output.as_log
     telemetry.configure(quiet=output.quiet or not as_log, lazy=not as_log)
 
+    async def run() -> T:
+        async with connecting_as(role, output.note):
+            return await work
+
     with asyncio.Runner(loop_factory=EventLoop) as runner:
         if logs and ready:
             runner.get_loop().call_soon(notify_ready)
-        return runner.run(work)
+        return runner.run(run())
 
 
 def on_signal(*numbers: signal.Signals) -> asyncio.Event:

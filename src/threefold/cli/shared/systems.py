@@ -16,6 +16,7 @@ from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.options import ServerOptions
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.machine.open_files import raise_open_file_limit
+from threefold.storage.stores.connecting.policy import Role
 from threefold.workflows.serving.monitoring import Monitors, monitoring
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
@@ -28,12 +29,17 @@ _GC_THRESHOLD: Final = 20_000
 def serve_systems(verb: str, work: MonitoredWork, given: ServerOptions) -> None:
     """Run ``work`` until SIGTERM or Ctrl-C."""
     if not given.all_systems:
-        execute(_serve_one(verb, work, given.settings, given.config, given.metrics_listen), given.output, logs=True)
+        execute(
+            _serve_one(verb, work, given.settings, given.config, given.metrics_listen),
+            given.output,
+            logs=True,
+            role=Role.URGENT,
+        )
         return
     all_systems()  # an empty folder is an error at the start, but not at a reload
     raise_open_file_limit()
     gc.set_threshold(_GC_THRESHOLD)
-    execute(_serve_all(verb, work, given.metrics_listen), given.output, logs=True)
+    execute(_serve_all(verb, work, given.metrics_listen), given.output, logs=True, role=Role.URGENT)
 
 
 async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Path, listen: str | None) -> None:

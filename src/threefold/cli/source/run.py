@@ -37,6 +37,7 @@ from threefold.kernel.report import log_event
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.operations.status.copy_form import copy_json, time_of
 from threefold.postgres.conninfo import checked_conninfo
+from threefold.storage.stores.connecting.policy import Role
 
 _STATUS_TIMEOUT_S: Final = 5.0
 
@@ -79,7 +80,7 @@ def init(given: InitOptions) -> None:
 def run(given: RunOptions) -> None:
     output, found = given.output, given.settings
     follower = Follower(source_config(found), pg_dump_finder(found), SystemClock(), log_event, NoProgress())
-    execute(_run(follower, found.system.name, given.metrics_listen), output, logs=True)
+    execute(_run(follower, found.system.name, given.metrics_listen), output, logs=True, role=Role.URGENT)
     output.result({"stopped": True}, "stopped; the copy receives rows until a migration or a lost connection")
 
 

@@ -19,6 +19,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.metrics import Sample
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.system_metrics import STANDBY_READY
+from threefold.storage.stores.connecting.policy import Role
 from threefold.workflows.serving.monitoring import Monitors, monitoring
 
 
@@ -30,7 +31,7 @@ def standby(given: StandbyOptions) -> None:
         raise BadInput("--accept-loss requires --rebuild", hint="add --rebuild")
     if given.connstring or given.wal_dir:
         raise BadInput("--connstring and --wal-dir require --datadir", hint="remove no_params from Patroni's method")
-    execute(_monitored(given, site_of(given.settings, given.site)), given.output, logs=True)
+    execute(_monitored(given, site_of(given.settings, given.site)), given.output, logs=True, role=Role.URGENT)
 
 
 async def _monitored(given: StandbyOptions, site: Site) -> None:

@@ -24,6 +24,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.operations.status.json_form import status_json, systems_json
 from threefold.operations.status.system_status import ProtectionStatus
+from threefold.storage.stores.connecting.policy import Role
 from threefold.supervisor.up_lock import is_free
 from threefold.workflows.checks.site_stores import site_finding
 from threefold.workflows.deployment_reader import deployment_of, ownership_of
@@ -41,7 +42,7 @@ def status(given: StatusOptions) -> None:
         systems = _all_systems(given)
         given.output.report(systems_json(systems), *systems_lines(systems, verbose=given.verbose))
     else:
-        execute(_status(given), given.output)
+        execute(_status(given), given.output, role=Role.MONITOR)
 
 
 async def _status(given: StatusOptions) -> None:
@@ -79,7 +80,7 @@ def _check(given: StatusOptions) -> int:
             if given.all_systems:
                 text, code = check.of_all(_all_systems(given))
             else:
-                text, code = check.of_one(execute(_protection(given), given.output))
+                text, code = check.of_one(execute(_protection(given), given.output, role=Role.MONITOR))
         except ThreefoldError as error:
             text, code = check.failed(error.message)
         except Exception as error:  # noqa: BLE001 - a monitoring system cannot show a traceback
@@ -98,7 +99,7 @@ async def _protection(given: StatusOptions) -> ProtectionStatus:
 
 def _all_systems(given: StatusOptions) -> list[ProtectionStatus]:
     raise_open_file_limit()
-    return execute(read_systems(all_systems(), given.opener), given.output)
+    return execute(read_systems(all_systems(), given.opener), given.output, role=Role.MONITOR)
 
 
 def up_is_stopped(settings: Settings) -> bool:

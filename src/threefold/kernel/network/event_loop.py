@@ -6,13 +6,12 @@ other host.
 
 from __future__ import annotations
 
-import socket
-import ssl
 from typing import Any
 
 import uvloop
 
-from threefold.kernel.network.resolver import is_name, resolve
+from threefold.kernel.network.racing import connect_to_first
+from threefold.kernel.network.resolver import addresses_of, is_name, resolve
 
 
 class EventLoop(uvloop.Loop):
@@ -23,19 +22,14 @@ class EventLoop(uvloop.Loop):
         return await (resolve if is_name(host) else super().getaddrinfo)(host, port, **options)
 
     async def create_connection(self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any) -> Any:
-        """Connect as uvloop does, but resolve a host name with resolver.py, and try its addresses in turn."""
+        """Connect as uvloop does, but resolve a host name with resolver.py, and try its addresses side by side."""
         if not is_name(host):
             return await super().create_connection(protocol_factory, host, port, **options)
         if options.get("ssl") and options.get("server_hostname") is None:
             options["server_hostname"] = host
-        errors: list[OSError] = []
-        for *_, address in await resolve(host, port, family=options.get("family", 0), type=socket.SOCK_STREAM):
-            try:
-                return await super().create_connection(protocol_factory, *address[:2], **options)
-            except ssl.SSLError:
-                raise
-            except OSError as error:
-                errors.append(error)
-        if len({each.errno for each in errors}) == 1:
-            raise errors[0]
-        raise OSError(f"cannot connect to any address of {host}: {'; '.join(map(str, errors))}")
+        connected = await connect_to_first(await addresses_of(host), port)
+        try:
+            return await super().create_connection(protocol_factory, sock=connected, **options)
+        except BaseException:
+            connected.close()
+            raise

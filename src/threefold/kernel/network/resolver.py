@@ -45,6 +45,19 @@ async def resolve(host: str, port: Any, **options: int) -> list[Any]:
     return addresses.copy()
 
 
+async def addresses_of(host: str) -> list[str]:
+    """Return the IP addresses of a host, in the system's order of preference. Raises socket.gaierror."""
+    if not is_name(host):
+        return [host]
+    found = await resolve(host, None, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(numeric(address) for *_, address in found))
+
+
+def numeric(socket_address: Any) -> str:
+    """Return the IP address in a socket's address. A link-local one includes its interface, as in fe80::1%eth0."""
+    return socket.getnameinfo(socket_address, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
+
+
 def _look_up(query: _Query) -> list[Any]:
     """Run one blocking lookup, and then remove it from the lookups that callers can share."""
     try:

@@ -45,6 +45,12 @@ class FilesDoubt(InResult):
     __slots__ = ()
 
 
+class Waiting(str):
+    """A note that the work waits, and why. A command shows it also for a child whose other notes it omits."""
+
+    __slots__ = ()
+
+
 class StoreAway(str):  # noqa: SLOT000 - a subclass of str can have no slot
     """A note that a request to ``store`` has failed. A store that is away causes one in each step of the work."""
 
@@ -60,6 +66,8 @@ def kind_fields(note: str) -> dict[str, Any]:
     """Return the JSON fields that tell another process a note's kind."""
     if isinstance(note, StoreAway):
         return {"store_away": note.store}
+    if isinstance(note, Waiting):
+        return {"waiting": True}
     return {"detail": True} if isinstance(note, Detail) else {}
 
 

@@ -25,6 +25,8 @@ from threefold.kernel.parsing import text_file
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.setup.init_database.sftp_url import has_password, sftp_url
 from threefold.storage.stores.address import StoreConfig, location_of
+from threefold.storage.stores.connecting.caller import connecting_as
+from threefold.storage.stores.connecting.policy import Role
 from threefold.storage.stores.sftp.address import host_keys
 
 _LOGIN: Final = ("private_key", "key_passphrase", "password")
@@ -88,7 +90,7 @@ def refuse_unknown_keys(name: str, values: Mapping[str, str], valid: Sequence[st
 
 def _confirmed_host_key(name: str, url: str, dialogue: Dialogue) -> str:
     """Show the server's host key, and return it if a person confirms it. Raises BadInput."""
-    host_key = _host_key_at(name, url)
+    host_key = _host_key_at(name, url, dialogue)
     fingerprint = host_key.split()[-1]
     if dialogue.interactive:
         answer = dialogue.ask(
@@ -104,13 +106,17 @@ def _confirmed_host_key(name: str, url: str, dialogue: Dialogue) -> str:
     )
 
 
-def _host_key_at(name: str, url: str) -> str:
+def _host_key_at(name: str, url: str, dialogue: Dialogue) -> str:
     """Ask the server for its host key. Raises BadInput, after which a terminal asks for the address again."""
     from threefold.storage.stores.sftp.admin import fetch_host_key  # noqa: PLC0415 - the SSH library loads slowly
 
+    async def fetch() -> str:
+        async with connecting_as(Role.COMMAND, dialogue.say):
+            return await fetch_host_key(StoreConfig(name, url))
+
     try:
         with ThreadPoolExecutor(1) as thread:  # this one may run an event loop
-            return thread.submit(asyncio.run, fetch_host_key(StoreConfig(name, url))).result()
+            return thread.submit(asyncio.run, fetch()).result()
     except Unavailable as error:
         raise BadInput(error.message, hint="check its host and port, and that SFTP is switched on there") from None
 

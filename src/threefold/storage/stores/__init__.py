@@ -15,6 +15,8 @@ Four modules make a slow line work. connections.py asks the kernel about progres
 decides when a request is late, patience.py lengthens the callers' time limits, and downlink.py holds back the reads of
 further copies.
 
+The package connecting decides when and where a connection is opened, for all processes of the machine.
+
 Three wrappers have the same interface as a store: observed.py measures the requests for health.py and traffic.py,
 locking.py adds retention locks, and retrying.py repeats throttled requests during a check. new_keys.py gives an
 observed store another client when its access key has changed. store_time.py asks for the stores' time.

@@ -29,6 +29,7 @@ from threefold.storage.stores.address import (
     may_speak_http,
     region_of,
 )
+from threefold.storage.stores.connecting.lookup_timer import LookupTimer
 from threefold.storage.stores.environment import IDENTITY, identity_of, provider_variables
 from threefold.storage.stores.google_credentials import unusable_google_credentials
 from threefold.storage.stores.http_pool import MAX_IDLE_S, ConnectionPool
@@ -78,13 +79,28 @@ def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     identity = identity_of(place.scheme) if config.secret_access_key is None else ()
     client = _once((settings, identity, _certificates(config)), partial(provider_client, config, place))
     arguments = _direct_arguments(config, place)
+    lookups = LookupTimer(_host(config, place))
     if arguments is None:
-        return Clients(client, peer=Peer(_ports(config)))
+        return Clients(client, peer=Peer(_ports(config)), lookups=lookups)
     clock, endpoint, tls = SystemClock(), arguments["endpoint"], arguments.pop("tls")
     pool = _once((endpoint, place.bucket, tls), partial(connection_pool, endpoint, tls))
     direct = DirectS3(**arguments, pool=pool, clock=clock)
     locks = S3Locks(**arguments, tls=tls, clock=clock, mode=config.lock_mode)
-    return Clients(client, direct, locks, S3BulkCreates(endpoint, tls, direct.signed_head))
+    return Clients(client, direct, locks, S3BulkCreates(endpoint, tls, direct.signed_head), lookups=lookups)
+
+
+def _host(config: StoreConfig, place: StoreLocation) -> str:
+    """Return the host that obstore looks up for this store. It is empty if a proxy may do that."""
+    usual = {"gs": "storage.googleapis.com", "az": f"{config.access_key_id}.blob.core.windows.net"}
+    with suppress(ValueError):  # obstore reports an invalid endpoint
+        host = (
+            usual[place.scheme]
+            if place.scheme in usual and not config.endpoint
+            else urlsplit(endpoint_of(config)).hostname
+        )
+        if host and not (asks_through_proxy(config) and getproxies()):
+            return host
+    return ""
 
 
 def _ports(config: StoreConfig) -> set[int]:

@@ -10,8 +10,8 @@ The times are the kernel's. Callers get only durations.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -26,6 +26,7 @@ _ROUND_TRIPS: Final = 4  # of a small request on a new connection: one for TCP, 
 _STUCK_S: Final = 1.0
 _FLOWING_S: Final = 1.5  # a transfer that has made progress within this time is under way
 _LOGIN_VALID_S: Final = 2.0  # for the requests that have waited for a login
+_QUICK_WAIT_S: Final = 0.1  # the fixed time limits allow for a lookup of this length
 
 
 @dataclass(slots=True)
@@ -104,6 +105,9 @@ class Connections:
         self._chunk_sent_at = self._chunk_received_at = -inf
         self._login_s = 0.0
         self._login_at = -inf
+        self._waits_began: list[float] = []
+        self._waited_s = 0.0
+        self._waited_valid_until = -inf
 
     def observe(self, ports: Iterable[int]) -> None:
         """Count the connections to these ports as connections to stores."""
@@ -125,6 +129,25 @@ class Connections:
         """Return the duration of a login that is under way or has just ended, or 0."""
         return self._login_s if seconds_since(self._login_at) < _LOGIN_VALID_S else 0.0
 
+    @contextmanager
+    def allowing_for(self, valid_s: float) -> Iterator[None]:
+        """Allow for the wait in the context, such as a lookup: while it lasts, and ``valid_s`` after its success."""
+        began = kernel_time()
+        self._waits_began.append(began)
+        try:
+            yield
+        finally:
+            self._waits_began.remove(began)
+        if (took_s := seconds_since(began)) > _QUICK_WAIT_S:
+            self._waited_s = max(took_s, self._recent_wait_s())
+            self._waited_valid_until = max(self._waited_valid_until, kernel_time() + valid_s)
+
+    def _recent_wait_s(self) -> float:
+        """Return the duration of the longest wait that is under way or still counts, or 0."""
+        waiting_s = seconds_since(self._waits_began[0]) if self._waits_began else 0.0
+        waited_s = self._waited_s if kernel_time() < self._waited_valid_until else 0.0
+        return max(waiting_s if waiting_s > _QUICK_WAIT_S else 0.0, waited_s)
+
     def to(self, ports: Collection[int]) -> list[Connection]:
         """Return the open connections to these ports."""
         self._look()
@@ -136,8 +159,9 @@ class Connections:
         return self._delay_s if self._delay_s >= _MIN_DELAY_S else 0.0
 
     def allowance_s(self) -> float:
-        """Return how much longer than usual a small request may take now, because of the line."""
-        return _ROUND_TRIPS * max(self.delay_s() - _MIN_DELAY_S, 0.0) + self._recent_login_s()
+        """Return how much longer than usual a small request may take now, because of the line or a new connection."""
+        line_s = _ROUND_TRIPS * max(self.delay_s() - _MIN_DELAY_S, 0.0)
+        return line_s + self._recent_login_s() + self._recent_wait_s()
 
     def received(self) -> tuple[float, int]:
         """Return the time of the newest look, and about how many bytes the looks have seen arrive until then."""

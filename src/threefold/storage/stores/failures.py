@@ -32,10 +32,12 @@ import re
 import ssl
 from dataclasses import dataclass, field
 
+from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.stores import hints
 
 SILENT = "did not answer in time"
 _NOT_REACHED = "cannot be reached"
+BEHIND_FIREWALL = f"{_NOT_REACHED}: a firewall refuses the connection"
 _STATUS = re.compile(r"Server returned non-2xx status code: (\d{3})")
 _CODE = re.compile(r"<Code>([\w.]{1,64})</Code>")
 _ONE_OF_MANY = re.compile(r"failed for key .*: (.*) \(code: (\w{1,64})\)")
@@ -124,6 +126,8 @@ def not_connected(error: OSError) -> Failure:
         return Failure(reason, hint=hint)
     if isinstance(error, ssl.SSLError):
         return Failure("does not speak TLS", hint=hints.NO_TLS)
+    if isinstance(error, FirewallRefusal):
+        return Failure(BEHIND_FIREWALL, hint=hints.FIREWALL)
     # asyncio replaces the text of an error by the address. The errors of the resolver have negative numbers.
     cause = error.strerror or ""
     if error.errno and error.errno > 0:

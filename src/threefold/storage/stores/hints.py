@@ -36,6 +36,10 @@ _CONDITIONS: Final = (
 )
 NO_STORE: Final = "the response is not from an object store: check endpoint, its port, and proxies in between"
 
+FIREWALL: Final = (
+    "let the server's firewall admit this machine without a limit, and lift any ban of its address "
+    "(docs/explanation/connecting.md#firewalls). Threefold tries again by itself"
+)
 NO_TLS: Final = 'check the port in endpoint; the address of a server without TLS begins with "http://"'
 _PROXY: Final = "check HTTPS_PROXY, allow this address in the proxy, or add the address to NO_PROXY"
 

@@ -24,9 +24,11 @@ from typing import Any, Final, cast
 
 import httptools
 
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.network import tcp
 from threefold.kernel.protocols import frames
 from threefold.storage.room import ROOM_HEADER, Room, decode_room
+from threefold.storage.stores.connecting.dialer import Dialer
 from threefold.storage.stores.failures import SILENT, Failure, not_connected, of_status
 from threefold.storage.stores.transfer import Deadline, Peer, any_small, on_socket
 
@@ -66,8 +68,7 @@ class ConnectionPool:
         self.room: Room | None = None  # from the last response that reported it
         self.heard_at = -inf  # when a connection of this pool has last received something
         self.opening_stream = asyncio.Lock()  # no commit waits for a frame stream, so they open one at a time
-        self._host = host
-        self._port = port
+        self.dialer = Dialer(host, port, SystemClock())
         self._tls = tls
         self.peer = Peer({port})
         self._users: set[object] = set()
@@ -121,7 +122,11 @@ class ConnectionPool:
     async def connect(self, protocol: asyncio.Protocol) -> asyncio.Transport:
         """Open a connection to the server that the caller owns, with ``protocol``. Raises OSError if that fails."""
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_connection(lambda: protocol, self._host, self._port, ssl=self._tls)
+        name = self.dialer.host if self._tls else None
+        async with self.dialer.pooled() as line:
+            transport, _ = await loop.create_connection(
+                lambda: protocol, sock=line, ssl=self._tls, server_hostname=name
+            )
         if loop.time() - self.heard_at > _MIN_RESTART_S:
             self.peer.reconnections += 1
         return transport

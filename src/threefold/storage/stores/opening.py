@@ -16,16 +16,21 @@ Threefold does not create buckets: the owner of a bucket chooses its region, loc
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.address import StoreConfig, StoreLocation, location_of, shares_objects
 from threefold.storage.stores.clients import open_clients, trusted
+from threefold.storage.stores.connecting.caller import CALLER
+from threefold.storage.stores.connecting.dialer import Dialer
 from threefold.storage.stores.redirect import Redirects
 from threefold.storage.stores.remote import Clients, RemoteStore
+from threefold.storage.stores.sftp.address import sftp_address
 from threefold.storage.stores.store import ObjectStore
 
-__all__ = ["StoreConfig", "location_of", "open_store", "shares_objects"]
+__all__ = ["StoreConfig", "await_room", "await_turns", "location_of", "open_store", "shares_objects"]
 
 
 def open_store(config: StoreConfig) -> ObjectStore:
@@ -44,6 +49,24 @@ def open_store(config: StoreConfig) -> ObjectStore:
         clock=SystemClock(),
         redirected=_redirects(config, place).resolve if place.scheme == "s3" else None,
     )
+
+
+async def await_turns(configs: Iterable[StoreConfig]) -> None:
+    """Let a command wait until firewalls and name servers allow it to connect to these stores.
+
+    The time limits of its requests then begin. A server that is merely away causes no wait.
+    """
+    logins = [each for each in configs if each.secret_access_key and location_of(each).scheme == "sftp"]
+    if logins and CALLER.get().role.waits:
+        from threefold.storage.stores.sftp.link import await_turn  # noqa: PLC0415 (asyncssh is slow to import)
+
+        await asyncio.gather(*(await_turn(each, SystemClock()) for each in logins))
+
+
+async def await_room(urls: Mapping[str, str]) -> None:
+    """Wait until the firewalls of these SFTP stores, given by name, leave room for a command of another process."""
+    servers = [sftp_address(name, url) for name, url in urls.items()]
+    await asyncio.gather(*(Dialer(each.host, each.port, SystemClock()).await_room() for each in servers))
 
 
 def _redirects(config: StoreConfig, place: StoreLocation) -> Redirects:

@@ -34,9 +34,11 @@ import obstore
 from obstore.store import AzureStore, GCSStore, S3Store
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.line.carrier import announce_ports, is_watched
 from threefold.storage.room import Room
-from threefold.storage.stores.failures import Failure, failure_of
+from threefold.storage.stores.connecting.lookup_timer import LookupTimer
+from threefold.storage.stores.failures import Failure, failure_of, not_connected
 from threefold.storage.stores.frame_stream import FrameStream
 from threefold.storage.stores.http_pool import NO_LENGTH
 from threefold.storage.stores.read_turns import ReadTurns
@@ -87,6 +89,7 @@ class Clients:
 
     ``client`` is obstore's. The other three exist only for S3 with fixed credentials: ``direct`` sends small requests,
     ``locks`` those for retention locks, and ``bulk`` large creates. Without them, ``peer`` describes the server.
+    ``lookups`` measures the lookups of the server's name.
     """
 
     client: S3Store | GCSStore | AzureStore
@@ -94,6 +97,7 @@ class Clients:
     locks: S3Locks | None = None
     bulk: S3BulkCreates | None = None
     peer: Peer = field(default_factory=Peer)
+    lookups: LookupTimer = field(default_factory=lambda: LookupTimer(""))
 
 
 class RemoteStore:
@@ -139,6 +143,7 @@ class RemoteStore:
         self._direct = clients.direct
         self._locks = clients.locks
         self._bulk = clients.bulk
+        self._lookups = clients.lookups
         self._peer = clients.peer if clients.direct is None else clients.direct.pool.peer
         key = f"{self._root}{_SMALL_READ}"
         self._peer.answers = partial(_responds, clients.client, self._peer.ports, key, self._log_timeout)
@@ -363,6 +368,7 @@ class RemoteStore:
 
     async def close(self) -> None:
         """Close the direct connections. obstore closes its own when the client is garbage-collected."""
+        self._lookups.close()
         for direct in filter(None, self._to_close):
             await direct.close()
         if self._bulk is not None:
@@ -414,6 +420,11 @@ class RemoteStore:
         self, seconds: float, request: Callable[[], Awaitable[T]], carrier: Carrier | None = None, *, sent: int = 0
     ) -> T | Failure:
         """Send a request. If it was redirected, send it to the new address: a redirected request has had no effect."""
+        now = self._clock.monotonic()
+        if self._direct is not None and now < self._direct.pool.dialer.paused_until:
+            await self._clock.sleep(0)  # a caller that repeats its request must not block the event loop
+            return not_connected(FirewallRefusal())  # obstore's attempts would prolong the ban
+        self._lookups.measure_if_due(now)
         answer = await self._ask_once(seconds, request(), carrier, sent=sent)
         if not isinstance(answer, Failure) or answer.absent or answer.exists:
             self._answered = True

@@ -24,9 +24,11 @@ from weakref import WeakValueDictionary
 
 import httptools
 
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.network.tcp import discard_on_close
 from threefold.kernel.process.threads import in_own_thread
 from threefold.storage.line.carrier import announce
+from threefold.storage.stores.connecting.dialer import Dialer
 from threefold.storage.stores.failures import Failure, not_connected, of_status
 from threefold.storage.stores.transfer import HELD_UP_MAX_S, Peer
 
@@ -58,8 +60,8 @@ class S3BulkCreates:
     ) -> None:
         """Take the server's address from the URL ``endpoint``, without connecting. ``tls`` is None for HTTP."""
         url = urlsplit(endpoint)
-        self._address = (url.hostname or "", url.port or (443 if tls else 80))
-        self._peer = Peer({self._address[1]})
+        self._dialer = Dialer(url.hostname or "", url.port or (443 if tls else 80), SystemClock())
+        self._peer = Peer({self._dialer.port})
         self._tls = tls
         self._signed_head = signed_head
         self._idle: list[tuple[float, _Connection]] = []  # each with the time when it became idle, oldest first
@@ -84,9 +86,10 @@ class S3BulkCreates:
     async def _open(self, connection: _Connection, seconds: float) -> Failure | None:
         """Connect to the store within ``seconds`` and the delay of the line, and return None on success."""
         try:
-            async with self._peer.limit(seconds):
+            async with self._peer.limit(seconds), self._dialer.pooled() as line:
+                connection.take(line)
                 return await self._run(connection, partial(connection.open, seconds + HELD_UP_MAX_S))
-        except TimeoutError as error:
+        except OSError as error:  # TimeoutError and ssl.SSLError are of this kind
             return not_connected(error)
 
     async def _run(self, connection: _Connection, step: Callable[[], Failure | None]) -> Failure | None:
@@ -112,7 +115,7 @@ class S3BulkCreates:
             if now - since < _IDLE_MAX_S and connection.is_quiet():
                 return connection
             connection.close()
-        return _Connection(self._address, self._tls)
+        return _Connection(self._dialer.host, self._tls)
 
 
 class _Connection:
@@ -121,20 +124,28 @@ class _Connection:
     While a thread is in `open` or `request`, other threads may only call `interrupt`.
     """
 
-    def __init__(self, address: tuple[str, int], tls: ssl.SSLContext | None) -> None:
-        """Remember the store's host and port. `open` makes the connection."""
+    def __init__(self, host: str, tls: ssl.SSLContext | None) -> None:
+        """Remember the store's host. `take` and `open` make the connection."""
         self.reusable = False
-        self._address, self._tls = address, tls
+        self._host = host
+        self._tls = tls
         self._tcp: socket.socket | None = None
         self._stream: socket.socket | None = None  # the same connection, with TLS if the store uses it
 
-    def open(self, timeout_s: float) -> Failure | None:
-        """Connect to the store, and return None on success. Blocks the calling thread."""
-        try:
-            self._stream = self._connect(timeout_s)
-        except OSError as error:
-            return not_connected(error)
-        return None
+    def take(self, line: socket.socket) -> None:
+        """Take over a connected socket. The caller's object is left without a descriptor."""
+        self._tcp = socket.socket(fileno=line.detach())
+
+    def open(self, timeout_s: float) -> None:
+        """Start TLS if the store uses that, and make the socket blocking. Blocks the calling thread. Raises OSError."""
+        if (stream := self._tcp) is None:
+            raise ValueError("the connection has no socket")
+        stream.settimeout(timeout_s)
+        if self._tls is not None:
+            with stream.dup() as duplicate:
+                stream = self._tls.wrap_socket(duplicate, server_hostname=self._host)
+        stream.settimeout(None)
+        self._stream = stream
 
     def request(self, head: bytes, body: bytes) -> Failure | None:
         """Send one HTTP request, wait for its complete response, and return None if it succeeded.
@@ -175,16 +186,6 @@ class _Connection:
             rest = rest[size:]
             size *= 2
         return True
-
-    def _connect(self, timeout_s: float) -> socket.socket:
-        """Open the TCP connection, and return a blocking socket for it, with TLS if the store uses that."""
-        stream = self._tcp = socket.create_connection(self._address, timeout_s)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self._tls is not None:
-            with stream.dup() as duplicate:
-                stream = self._tls.wrap_socket(duplicate, server_hostname=self._address[0])
-        stream.settimeout(None)
-        return stream
 
     def announce(self) -> None:
         """Tell the line that this connection carries the calling task's create."""

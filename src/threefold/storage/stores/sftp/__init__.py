@@ -4,9 +4,9 @@ Begin with store.py, which implements `ObjectStore` with writing.py, reading.py,
 folder.py, which knows the paths and the marker. temporary.py has the files from which objects are made. failures.py
 has the reasons and hints, and address.py parses the settings. admin.py has the steps that a person asks for.
 
-Below them, link.py keeps one connection for each login, and pauses after a failure. connection.py notices a silent
-server, and login.py checks the host's key and logs in. session.py sends the requests of packets.py, and window.py
-limits the bytes in flight.
+Below them, link.py keeps one connection for each login. connection.py notices a silent server, and login.py connects
+when stores/connecting allows it, checks the host's key and logs in. session.py sends the requests of packets.py, and
+window.py limits the bytes in flight.
 
 The library asyncssh is slow to import. Other packages import only address.py and failures.py at the top of a file.
 """

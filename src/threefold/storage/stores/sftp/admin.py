@@ -1,4 +1,4 @@
-"""The steps with an SFTP server that a person asks for. Each connects at once, also after a refused login."""
+"""The steps with an SFTP server that a person asks for. Each makes an attempt, also after a refused login."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ from typing import Final
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.connecting.caller import CALLER
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
 from threefold.storage.stores.sftp.connection import Connection
 from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require, require_extensions
 from threefold.storage.stores.sftp.folder import Folder, is_part_of_key, read_entries, require_synced, sync_requests
-from threefold.storage.stores.sftp.link import IDLE_S, acquire_link, pause_of
-from threefold.storage.stores.sftp.login import Login, login_of
+from threefold.storage.stores.sftp.link import IDLE_S, acquire_link
+from threefold.storage.stores.sftp.login import Login, experience_of, login_of
 from threefold.storage.stores.sftp.session import Exchange
 
 _MARKER_TEXT: Final = b"This file shows Threefold that the store's disk is mounted. Do not delete it.\n"
@@ -28,7 +29,8 @@ async def fetch_host_key(config: StoreConfig) -> str:
     """Return the key that the server shows, for a person to confirm. This does not log in. Raises Unavailable."""
     address = sftp_address(config.name, config.url)
     trusting_none = Login(address.user, address.host, address.port, silence_s=config.log_timeout)
-    connection = Connection(trusting_none, SystemClock(), lambda _: None, IDLE_S)
+    experience_of(trusting_none, SystemClock()).has_tried = False
+    connection = Connection(trusting_none, SystemClock(), CALLER.get().role, IDLE_S)
     try:
         await connection.session(is_bulk=False)
     except SftpFailure as failure:
@@ -100,9 +102,8 @@ async def _sync_folder(exchange: Exchange, path: str) -> None:
 @asynccontextmanager
 async def _exchange(config: StoreConfig) -> AsyncIterator[Exchange]:
     """Log in for one step, and raise its failures as Unavailable."""
-    login = login_of(config)
-    pause_of(login).failure = None
-    link = acquire_link(login, SystemClock())
+    link = acquire_link(login_of(config), SystemClock())
+    link.end_pause()
     try:
         with Exchange(await link.session(is_bulk=False)) as exchange:
             yield exchange

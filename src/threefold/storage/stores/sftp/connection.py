@@ -13,14 +13,15 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 import asyncssh
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.network.tcp import discard_on_close, inode_of
+from threefold.storage.stores.connecting.policy import Role
 from threefold.storage.stores.connections import CONNECTIONS, seconds_since
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.failures import CLOSED, NO_SFTP_HINT, SILENT, SftpFailure, WrongServer
@@ -38,14 +39,12 @@ _PING: Final = packets.stat(".")
 
 
 class Connection:
-    """A connection that begins to log in at once. ``on_attempt`` learns the failure of that, or None."""
+    """A connection that begins to log in at once."""
 
-    def __init__(
-        self, login: Login, clock: Clock, on_attempt: Callable[[SftpFailure | None], None], idle_s: float
-    ) -> None:
+    def __init__(self, login: Login, clock: Clock, role: Role, idle_s: float) -> None:
         """Start to connect. The connection closes itself after ``idle_s`` without a request."""
         CONNECTIONS.observe([login.port])
-        self.handshake = Handshake(login)
+        self.handshake = Handshake(login, role, clock)
         self.extends_deadlines = False  # whether the time of the login is added to the short deadlines of callers
         self.was_idle = False  # whether that has ended it
         self._login = login
@@ -53,9 +52,11 @@ class Connection:
         self._idle_s = idle_s
         self._failure: SftpFailure | None = None
         self._sessions: list[Session] = []
-        self._first = asyncio.create_task(self._connect(on_attempt))
+        self._first = asyncio.create_task(self._connect())
+        self._first.add_done_callback(lambda _: self.handshake.is_admitted.set())
+        self.not_opened: tuple[SftpFailure, float] | None = None  # why and when the attempt has failed
         self._bulk: asyncio.Task[Session] | None = None
-        self._began_at = self._used_at = clock.monotonic()
+        self._used_at = clock.monotonic()
         self._watcher = asyncio.create_task(self._watch())
 
     @property
@@ -86,22 +87,24 @@ class Connection:
             raise (self._failure or SftpFailure(CLOSED)).copy()
         return session
 
-    async def _connect(self, on_attempt: Callable[[SftpFailure | None], None]) -> Session | None:
+    async def _connect(self) -> Session | None:
         """Log in, and open the first session. Returns None after a failure."""
         try:
             await self.handshake.run()
             session = await self._open(_QUEUE_S)
         except SftpFailure as failure:
             self._failure = failure
-            on_attempt(failure)
+            self.not_opened = failure, self._clock.monotonic()
+            self.handshake.record(failure)
             return None
-        on_attempt(None)
+        self.handshake.record(None)
+        self._used_at = self._clock.monotonic()
         self._allow_for_login()
         return session
 
     def _allow_for_login(self) -> None:
         """Keep callers from taking a distant server for a lost one while it answers the login."""
-        took_s = self._clock.monotonic() - self._began_at
+        took_s = self._clock.monotonic() - self.handshake.connected_at
         is_answering = self.handshake.ssh and self.handshake.ssh.get_extra_info("server_version")
         if self.extends_deadlines and is_answering and _QUICK_LOGIN_S < took_s < self._login.silence_s:
             CONNECTIONS.note_login(took_s)
@@ -140,7 +143,7 @@ class Connection:
                     self._allow_for_login()
                 if any(each.is_waiting for each in self._sessions):
                     self._used_at = self._clock.monotonic()
-                is_silent = self._look(interval_s)
+                is_silent = self.handshake.connected_at < inf and self._look(interval_s)
                 silent_s = silent_s + interval_s if is_silent else 0.0
                 if self._is_late(silent_s):
                     if tcp := self.tcp:

@@ -60,6 +60,14 @@ class WrongServer(SftpFailure):
     """The server answers, but has another host key, or does not serve SFTP."""
 
 
+class LoginDropped(WrongServer):
+    """The server has closed the connection before it has shown its key."""
+
+
+class NotTried(SftpFailure):
+    """The policy for connecting has allowed no attempt, or a firewall's limit has refused it."""
+
+
 class DiskFailure(SftpFailure):
     """The server reports a failure without its cause, which may be a full disk."""
 

@@ -1,11 +1,11 @@
-"""Keeps one connection for each login of a process, and pauses between failed attempts to connect.
+"""Keeps one connection for each login of a process.
 
-Rented servers allow about ten connections, and ban an address after a few refused logins. So all stores with the same
-login share a connection, also those of different systems, and a pause also holds for a store that is opened anew.
-During a pause, requests fail at once with the reason of the last attempt.
+Rented servers allow about ten connections, and limit new ones. So all stores with the same login share a connection,
+also those of different systems, and a command keeps it until it ends. While stores/connecting allows no attempt,
+requests fail at once with the reason.
 
 storage/line slows a background upload down by its socket. Such uploads therefore take turns on a second connection,
-which is open only while they last. If the server refuses it, they use the first.
+which is open only while they last. If the server or the budget refuses it, they use the first.
 """
 
 from __future__ import annotations
@@ -13,51 +13,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
-from functools import lru_cache
 from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
 
 from threefold.kernel.clock import Clock
 from threefold.storage.line import carrier
+from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.connecting.caller import CALLER
+from threefold.storage.stores.connecting.policy import Role
 from threefold.storage.stores.sftp.connection import Connection
-from threefold.storage.stores.sftp.failures import LoginRefused, SftpFailure, WrongServer
-from threefold.storage.stores.sftp.login import Login
+from threefold.storage.stores.sftp.failures import NotTried, SftpFailure
+from threefold.storage.stores.sftp.login import Login, experience_of, login_of
 from threefold.storage.stores.sftp.session import Session
 
 IDLE_S: Final = 90.0
 _PACED_IDLE_S: Final = 10.0
 _PACED_PAUSE_S: Final = 300.0
 _NEED_INTERVAL_S: Final = 0.2
-# The pauses after consecutive failures of one type. The last one repeats.
-_PAUSES_S: Final[dict[type[SftpFailure], tuple[float, ...]]] = {
-    LoginRefused: (30, 300, 900),
-    WrongServer: (1, 5, 15, 60),
-    SftpFailure: (0.1, 0.5, 1, 2),
-}
-
-
-@dataclass(slots=True)
-class Pause:
-    """The last failure to connect with one login, and the time of the next attempt."""
-
-    failure: SftpFailure | None = None
-    repeats: int = 0
-    until: float = 0.0
-
-    def begin(self, failure: SftpFailure, now: float) -> None:
-        """Record a failed attempt."""
-        self.repeats = self.repeats + 1 if type(failure) is type(self.failure) else 0
-        self.failure = failure
-        pauses = _PAUSES_S[type(failure)]
-        self.until = now + pauses[min(self.repeats, len(pauses) - 1)]
-
-
-@lru_cache(maxsize=1024)
-def pause_of(_: Login) -> Pause:
-    """Return the process's one record for a login."""
-    return Pause()
+_ASK_INTERVAL_S: Final = 0.1  # after a failure, the policy is asked this often at most
 
 
 class Link:
@@ -66,6 +40,7 @@ class Link:
     def __init__(self, login: Login, clock: Clock) -> None:
         self.loop = asyncio.get_running_loop()
         self.users = 0
+        self.is_kept = False  # until its caller ends
         self._login = login
         self._clock = clock
         self._connection: Connection | None = None
@@ -76,15 +51,28 @@ class Link:
 
     async def session(self, *, is_bulk: bool) -> Session:
         """Return the session for large or for small requests. Raises SftpFailure."""
-        if self._connection is None or self._connection.has_ended:
-            pause = pause_of(self._login)
-            if pause.failure and self._clock.monotonic() < pause.until:
-                await self._clock.sleep(0)  # a caller that repeats its request must not block the event loop
-                raise pause.failure.copy()
-            follows_failure = self._connection is not None and not self._connection.was_idle
-            self._connection = Connection(self._login, self._clock, self._note_attempt, IDLE_S)
-            self._connection.extends_deadlines = not follows_failure
-        return await self._connection.session(is_bulk=is_bulk)
+        connection = self.connection()
+        if connection.not_opened:
+            await self._clock.sleep(0)  # a caller that repeats its request must not block the event loop
+        return await connection.session(is_bulk=is_bulk)
+
+    def connection(self) -> Connection:
+        """Return the connection, which begins to open if necessary. One that has just failed to open is kept."""
+        last = self._connection
+        if last and last.not_opened and self._clock.monotonic() - last.not_opened[1] < _ASK_INTERVAL_S:
+            return last
+        if last and not last.has_ended:
+            return last
+        self._connection = Connection(self._login, self._clock, CALLER.get().role, IDLE_S)
+        self._connection.extends_deadlines = last is None or last.was_idle
+        self._paced_refused_at = -inf
+        return self._connection
+
+    def end_pause(self) -> None:
+        """Let the next request make an attempt, because a person has asked for it."""
+        experience_of(self._login, self._clock).has_tried = False
+        if self._connection:
+            self._connection.not_opened = None
 
     @asynccontextmanager
     async def paced_session(self) -> AsyncIterator[Session]:
@@ -118,24 +106,17 @@ class Link:
             return None
         await self.session(is_bulk=False)  # the server may have gone while this upload waited
         if self._paced is None or self._paced.has_ended:
-            self._paced = Connection(self._login, self._clock, lambda _: None, _PACED_IDLE_S)
+            self._paced = Connection(self._login, self._clock, Role.SPARE, _PACED_IDLE_S)
         connection = self._paced
         try:
             session = await connection.session(is_bulk=True)
         except SftpFailure:
-            self._paced_refused_at = self._clock.monotonic()
+            if not (connection.not_opened and isinstance(connection.not_opened[0], NotTried)):
+                self._paced_refused_at = self._clock.monotonic()
             return None
         if tcp := connection.tcp:
             carrier.announce(tcp.fileno())
         return session
-
-    def _note_attempt(self, failure: SftpFailure | None) -> None:
-        """Begin a pause after a failed attempt to connect, or forget the failures after a successful one."""
-        if failure:
-            pause_of(self._login).begin(failure, self._clock.monotonic())
-        else:
-            pause_of(self._login).failure = None
-            self._paced_refused_at = -inf
 
     async def release(self) -> None:
         """Close the connections if no other store uses them."""
@@ -153,4 +134,17 @@ def acquire_link(login: Login, clock: Clock) -> Link:
     """Return the running event loop's link for a login. The caller releases it."""
     link = _links.setdefault((login, asyncio.get_running_loop()), Link(login, clock))
     link.users += 1
+    if (at_end := CALLER.get().at_end) and not link.is_kept:
+        link.is_kept = True
+        link.users += 1
+        at_end.push_async_callback(link.release)
     return link
+
+
+async def await_turn(config: StoreConfig, clock: Clock) -> None:
+    """Begin to connect to a store, and wait for as long as a firewall or a name server delays that."""
+    link = acquire_link(login_of(config), clock)
+    try:
+        await link.connection().handshake.is_admitted.wait()
+    finally:
+        await link.release()

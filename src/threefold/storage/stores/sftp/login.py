@@ -6,23 +6,37 @@ machine after a disaster all behave alike.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import pwd
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
+from hashlib import sha256
+from math import inf
 from typing import Final
 
 import asyncssh
 
+from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.network.racing import FirewallRefusal
+from threefold.kernel.network.resolver import numeric
 from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.connecting.dialer import Dialer, Held
+from threefold.storage.stores.connecting.policy import Hold, Outcome, Role
+from threefold.storage.stores.failures import BEHIND_FIREWALL
+from threefold.storage.stores.hints import FIREWALL
 from threefold.storage.stores.sftp.address import HostKey, host_keys, sftp_address
 from threefold.storage.stores.sftp.failures import (
     CHANGED_HOST_KEY,
     HOST_KEY_HINT,
+    SILENT,
+    LoginDropped,
     LoginRefused,
+    NotTried,
     SftpFailure,
     WrongServer,
 )
@@ -38,6 +52,11 @@ _SIGNATURES: Final = {
 _CIPHERS: Final = "^aes128-gcm@openssh.com,aes256-gcm@openssh.com"  # first, because they need one call for a packet
 _KEY_HINT: Final = "give the private key in the format of OpenSSH or PEM, and its passphrase if it has one"
 _ADDRESS_HINT: Final = "check the host and the port in url, and that the server's firewall admits this machine"
+_DROPPED_HINT: Final = (
+    "check the port in url. OpenSSH does this for some minutes after refused logins (PerSourcePenalties), and while "
+    "many logins are under way (MaxStartups); its log says so"
+)
+_DROPPED_PAUSES_S: Final = (0.2, 0.5)  # MaxStartups drops at random, so a command tries again
 
 asyncssh.set_log_level("WARNING")  # it would log ten lines for each login
 
@@ -54,6 +73,32 @@ class Login:
     password: str | None = field(default=None, repr=False)
     silence_s: float = 5.0  # a server that sends nothing for this long is given up
     work_s: float = 60.0  # the time for one request while the server answers others
+
+    @property
+    def label(self) -> str:
+        """Identify the login to other processes. All users can read this, so no secret is part of it."""
+        public = (self.user, self.key and self.key.get_fingerprint(), [each.fingerprint for each in self.host_keys])
+        return sha256(repr(public).encode()).hexdigest()[:16]
+
+
+@dataclass(slots=True)
+class Experience:
+    """What this process has learned from its attempts with one login."""
+
+    dialer: Dialer
+    has_tried: bool = False
+    failure: SftpFailure | None = None  # of the last attempt that was made
+    other_kinds: set[str] = field(default_factory=set)  # of host keys that the server has, and the settings lack
+
+
+_experiences: Final[dict[Login, Experience]] = {}
+
+
+def experience_of(login: Login, clock: Clock) -> Experience:
+    """Return the process's one record for a login."""
+    if login not in _experiences:
+        _experiences[login] = Experience(Dialer(login.host, login.port, clock))
+    return _experiences[login]
 
 
 def login_of(config: StoreConfig) -> Login:
@@ -103,43 +148,123 @@ def _name_local_user() -> None:
         os.environ.setdefault("HOME", "/")
 
 
+def _not_connected(error: OSError) -> SftpFailure:
+    """Say why no TCP connection was opened."""
+    if isinstance(error, FirewallRefusal):
+        return SftpFailure(BEHIND_FIREWALL, FIREWALL)
+    if isinstance(error, socket.gaierror):
+        return SftpFailure("cannot be reached", "the host name in url does not resolve: check it, and the DNS")
+    if isinstance(error, TimeoutError):
+        return SftpFailure(SILENT, _ADDRESS_HINT)
+    cause = f": {os.strerror(error.errno).lower()}" if error.errno else ""
+    return SftpFailure(f"cannot be reached{cause}", _ADDRESS_HINT)
+
+
+def _not_tried(hold: Hold, login: Login, last: SftpFailure | None) -> NotTried:
+    """Say why no attempt is made now. ``last`` is this process's own failure, which has the details."""
+    if hold.is_limit:
+        return NotTried("cannot be reached now: its firewall seems to limit connections", FIREWALL)
+    if hold.outcome is Outcome.REJECTED:
+        return NotTried(BEHIND_FIREWALL, FIREWALL)
+    if last and isinstance(last, LoginRefused) == (hold.outcome is Outcome.LOGIN_REFUSED):
+        return NotTried(last.reason, last.hint)
+    reason = (
+        f"has refused the login of user {login.user}" if hold.outcome is Outcome.LOGIN_REFUSED else "cannot be reached"
+    )
+    return NotTried(reason, "the attempts are paused; to try again now, run `threefold check`")
+
+
 class Handshake(asyncssh.SSHClient):
     """One attempt to log in. It answers asyncssh's questions, and records how far the attempt has come."""
 
-    def __init__(self, login: Login) -> None:
+    def __init__(self, login: Login, role: Role, clock: Clock) -> None:
         self._login = login
+        self._role = role
+        self._clock = clock
         self._password = login.password
+        self._experience = experience_of(login, clock)
+        self._address = ""
+        self.connected_at = inf  # of the TCP connection; infinite while the dialer, with its own time limit, is at work
+        self.is_admitted = asyncio.Event()  # no firewall or name server is likely to delay the attempt further
         self.ssh: asyncssh.SSHClientConnection | None = None
         self.shown_key: HostKey | None = None
 
     async def run(self) -> None:
-        """Connect and log in, without a time limit. Raises SftpFailure.
-
-        A server has keys of several kinds, and shows one. For a fingerprint without its kind, each is asked for.
-        """
+        """Connect and log in. Only connecting has a time limit. Raises SftpFailure."""
         _name_local_user()
+        for pause_s in _DROPPED_PAUSES_S if self._role.waits else ():
+            try:
+                return await self._log_in()
+            except LoginDropped:
+                await self._clock.sleep(pause_s)
+        return await self._log_in()
+
+    def record(self, failure: SftpFailure | None) -> None:
+        """Tell this process and the others how the attempt has ended."""
+        if self._role is Role.SPARE or isinstance(failure, NotTried):
+            return
+        self._experience.has_tried = True
+        self._experience.failure = failure
+        if self.connected_at < inf:
+            outcome = Outcome.LOGIN_REFUSED if isinstance(failure, LoginRefused) else Outcome.LOGIN_BROKEN
+            address = self._address if self._is_trusted() else ""
+            self._experience.dialer.record_login(self._login.label, outcome if failure else Outcome.OK, address)
+
+    async def _log_in(self) -> None:
+        """Log in. A server shows one of its kinds of key, so for a fingerprint without its kind, each is asked for."""
         pinned = {each.kind for each in self._login.host_keys}
-        kinds = sorted(_SIGNATURES, key=lambda kind: kind not in pinned)
+        other_kinds = self._experience.other_kinds
+        kinds = sorted(_SIGNATURES, key=lambda kind: (kind not in pinned, kind in other_kinds))
         refusal = None
         while True:
+            line = await self._dial()
             try:
-                await self._connect(kinds)
+                await self._connect(line, kinds)
                 return
             except asyncssh.HostKeyNotVerifiable as error:
                 refusal = refusal or self._explain(error)
                 others = [kind for kind in kinds if self.shown_key and kind != self.shown_key.kind]
                 if "" not in pinned or not 0 < len(others) < len(kinds):
                     raise refusal from None
+                other_kinds.update(set(kinds) - set(others))
                 kinds = others
             except (OSError, ValueError, asyncssh.Error) as error:
                 raise (refusal if refusal and not self._is_trusted() else self._explain(error)) from None
+            finally:
+                if self.ssh is None:  # asyncssh has not taken the socket
+                    line.close()
 
-    async def _connect(self, kinds: Sequence[str]) -> None:
-        """Connect once, and ask for a host key of the first of these kinds that the server has."""
+    async def _dial(self) -> socket.socket:
+        """Open a TCP connection when it is this process's turn. Raises SftpFailure."""
+        experience = self._experience
+        is_first = self.connected_at == inf  # a further connection of one attempt follows without a pause
+        self.connected_at = inf
+        self.ssh = None
+        try:
+            line = await experience.dialer.in_turn(
+                self._role,
+                self._login.label,
+                self._login.silence_s,
+                has_tried=is_first and experience.has_tried,
+                on_decided=self.is_admitted.set,
+            )
+        except Held as held:
+            raise _not_tried(held.hold, self._login, experience.failure) from None
+        except OSError as error:
+            raise _not_connected(error) from None
+        self.connected_at = self._clock.monotonic()
+        self.is_admitted.set()
+        with suppress(OSError):  # the login reports a connection that has ended already
+            self._address = numeric(line.getpeername())
+        return line
+
+    async def _connect(self, line: socket.socket, kinds: Sequence[str]) -> None:
+        """Log in on a connected socket, and ask for a host key of the first of these kinds that the server has."""
         login = self._login
         await asyncssh.connect(
             login.host,
             login.port,
+            sock=line,
             username=login.user,
             client_factory=lambda: self,
             client_keys=[login.key] if login.key else None,
@@ -166,15 +291,12 @@ class Handshake(asyncssh.SSHClient):
                 return LoginRefused(f"refuses the key of user {login.user}", hint)
             hint = "check the user and the password, and that the server allows passwords without a second factor"
             return LoginRefused(f"refuses the password of user {login.user}", hint)
-        if isinstance(error, socket.gaierror):
-            return SftpFailure("cannot be reached", "the host name in url does not resolve: check it, and the DNS")
-        if isinstance(error, OSError) and self.ssh is None:
-            cause = f": {os.strerror(error.errno).lower()}" if error.errno else ""
-            return SftpFailure(f"cannot be reached{cause}", _ADDRESS_HINT)
         cause = "".join(filter(str.isprintable, str(error)[:100])).lower()
         if self.shown_key:
             hint = "the server's log says why; it may limit the number of connections"
             return WrongServer(f"ended the login: {cause}", hint)
+        if isinstance(error, asyncssh.ConnectionLost | ConnectionError):
+            return LoginDropped("closed the connection before the login", _DROPPED_HINT)
         return SftpFailure(f"cannot be reached by SSH: {cause}", _ADDRESS_HINT)
 
     def connection_made(self, conn: asyncssh.SSHClientConnection) -> None:

@@ -1,0 +1,243 @@
+"""Opens the socket of a connection to a store's server when policy.py allows it, and records what happens.
+
+The addresses of a host are tried side by side, the last good one first. While the name server is slow or away, that one
+is tried without its answer. An address only says where to connect: the client then checks the host key, or the
+certificate for the host's name, and reports whether the server has passed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from math import ceil, inf
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.network.racing import HEAD_START_S, FirewallRefusal, connect_to_first, first_success
+from threefold.kernel.network.resolver import addresses_of, is_name, numeric
+from threefold.kernel.output.notes import Waiting
+from threefold.storage.stores.connecting import policy
+from threefold.storage.stores.connecting.caller import CALLER
+from threefold.storage.stores.connecting.ledger import Ledger
+from threefold.storage.stores.connecting.policy import Attempt, History, Hold, Outcome, Role
+from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.transfer import Peer
+
+MAX_WAIT_S: Final = 300.0  # of a command for its turn
+_OTHER_USERS_S: Final = 45.0  # the files of users that are not trusted hold a process back for at most this long
+_POLL_S: Final = 0.5
+_ANSWER_S: Final = 0.3  # a firewall's refusal arrives within this time
+_SILENT_S: Final = 3.0  # a cancelled attempt that has lasted this long has shown that the server is silent
+_TURN_VALID_S: Final = 2.0  # for the requests that have waited for a turn, until the login is under way
+_LOOKUP_VALID_S: Final = 10.0  # for the requests that have waited for a lookup
+
+
+class Held(OSError):
+    """The policy allows no attempt now, or the last one has failed at what seems to be a firewall's limit."""
+
+    def __init__(self, hold: Hold) -> None:
+        super().__init__("no attempt to connect is allowed now")
+        self.hold = hold
+
+
+class Dialer:
+    """Connects to one server. It keeps no socket."""
+
+    def __init__(self, host: str, port: int, clock: Clock) -> None:
+        self.host = host
+        self.port = port
+        self.paused_until = -inf  # as far as this object has seen
+        self._clock = clock
+        self._ledger = Ledger(host, port, clock)
+        self._held_since: float | None = None
+        self._late_lookups: set[asyncio.Task[list[str]]] = set()
+
+    @asynccontextmanager
+    async def pooled(self) -> AsyncIterator[socket.socket]:
+        """Provide a connected socket for HTTP, which the context checks and takes over. Raises OSError.
+
+        A pool opens many connections, so only a change is recorded.
+        """
+        known = self._ledger.read(with_others=False)
+        if hold := policy.hold(known, Role.POOL, "", self._clock.monotonic(), has_tried=True):
+            self.paused_until = hold.until
+            raise FirewallRefusal
+        self.paused_until = -inf
+        try:
+            connected = await self._connect(known.address, lambda: None)
+        except FirewallRefusal:
+            self._record(Outcome.REJECTED)
+            raise
+        try:
+            address = numeric(connected.getpeername())
+            if known.port.is_failing:
+                self._record(Outcome.OK)
+            yield connected
+        except BaseException as error:
+            connected.close()
+            if isinstance(error, OSError):
+                self._remember("")
+            raise
+        if address != known.address:
+            self._remember(address)
+
+    async def in_turn(
+        self, role: Role, login: str, seconds: float, *, has_tried: bool, on_decided: Callable[[], None]
+    ) -> socket.socket:
+        """Return a connected socket for a login, within ``seconds`` for each attempt. Raises OSError, such as Held.
+
+        A command waits while a firewall's limit is the obstacle. ``on_decided`` is called once it is not likely to.
+        """
+        give_up_at = self._clock.monotonic() + (MAX_WAIT_S if role.waits else 0.0)
+        while True:
+            attempt = await self._await_turn(partial(self._take_turn, role, login, has_tried=has_tried), give_up_at)
+            try:
+                return await self._make(attempt, seconds, on_decided)
+            except (FirewallRefusal, TimeoutError):
+                port = self._ledger.read().port
+                if not port.is_banned:
+                    raise
+                if self._clock.monotonic() >= give_up_at:
+                    raise Held(Hold(port.at + policy.WINDOW_S, port.outcome, is_limit=True)) from None
+
+    def record_login(self, login: str, outcome: Outcome, address: str) -> None:
+        """Record how a login has ended. ``address`` is where the server has shown its key, or empty if it has not."""
+        now = self._clock.monotonic
+        self._ledger.update(lambda own: policy.with_login(own, self._ledger.read(), login, outcome, now()))
+        self._remember(address)
+
+    async def await_room(self) -> None:
+        """Wait until a command could connect, without taking that turn. Urgent processes have had theirs by then."""
+        with suppress(Held):
+            decide = partial(self._decide, Role.COMMAND, "", has_tried=False)
+            await self._await_turn(decide, self._clock.monotonic() + MAX_WAIT_S)
+
+    async def _await_turn(self, ask: Callable[[], Attempt | Hold], give_up_at: float) -> Attempt:
+        """Ask until the answer is an attempt, if waiting is likely to help. Raises Held."""
+        turn = ask()
+        noted_until = -inf
+        with CONNECTIONS.allowing_for(_TURN_VALID_S):
+            while isinstance(turn, Hold):
+                now = self._clock.monotonic()
+                if not turn.is_limit or now >= give_up_at:
+                    raise Held(turn)
+                if now > noted_until and turn.until - now > 1:
+                    noted_until = turn.until
+                    text = f"waiting {ceil(turn.until - now)} s for {self.host}, whose firewall limits connections"
+                    CALLER.get().note(Waiting(text))
+                await self._clock.sleep(_POLL_S * (0.5 + self._clock.random()))
+                turn = ask()
+        return turn
+
+    def _decide(self, role: Role, login: str, *, has_tried: bool) -> Attempt | Hold:
+        """Return the attempt that the policy allows now, or why there is none."""
+        trusted = self._ledger.read(with_others=False)
+        now = self._clock.monotonic()
+        held_since = trusted.port.at if trusted.port.is_failing else self._held_since or now
+        known = self._ledger.read() if now - held_since < _OTHER_USERS_S else trusted
+        hold = policy.hold(known, role, login, now, has_tried=has_tried)
+        if role is not Role.SPARE:
+            self._held_since = (self._held_since or now) if hold else None
+        return hold or Attempt(self._clock.monotonic(), Outcome.PENDING, login)
+
+    def _take_turn(self, role: Role, login: str, *, has_tried: bool) -> Attempt | Hold:
+        """Record the start of an attempt if the policy allows one, so that no other process takes the same turn."""
+        turn: Attempt | Hold
+        held_since = self._held_since
+
+        def take(own: History) -> History:
+            nonlocal turn
+            self._held_since = held_since
+            turn = self._decide(role, login, has_tried=has_tried)
+            return policy.with_attempt(own, turn, turn.at) if isinstance(turn, Attempt) else own
+
+        turn = self._decide(role, login, has_tried=has_tried)
+        if isinstance(turn, Attempt):  # a process that has to wait needs no lock
+            self._ledger.update(take)
+        return turn
+
+    async def _make(self, attempt: Attempt, seconds: float, on_decided: Callable[[], None]) -> socket.socket:
+        """Make the attempt, and record its outcome. Raises OSError."""
+        known = self._ledger.read()
+        sent_at = inf
+        timer: asyncio.TimerHandle | None = None
+
+        def on_sent() -> None:
+            nonlocal sent_at, timer
+            sent_at = self._clock.monotonic()
+            if not policy.may_be_dropped(known, sent_at):
+                timer = asyncio.get_running_loop().call_later(_ANSWER_S, on_decided)
+
+        try:
+            async with Peer({self.port}).limit(seconds):
+                connected = await self._connect(known.address, on_sent)
+        except OSError as error:
+            is_unsent = sent_at == inf or error.errno == errno.ENETUNREACH
+            self._record(None if is_unsent else _outcome_of(error), attempt)
+            raise
+        except asyncio.CancelledError:
+            if self._clock.monotonic() - sent_at >= _SILENT_S:
+                self._record(Outcome.SILENT, attempt)
+            raise
+        finally:
+            if timer:
+                timer.cancel()
+        self._record(Outcome.OK, attempt)
+        return connected
+
+    async def _connect(self, remembered: str, on_sent: Callable[[], None]) -> socket.socket:
+        """Connect to the first address that answers. ``on_sent`` is called before the first packet. Raises OSError."""
+        lookup = asyncio.create_task(addresses_of(self.host))
+        self._late_lookups.add(lookup)
+        lookup.add_done_callback(self._late_lookups.discard)
+        lookup.add_done_callback(partial(self._follow_lookup, remembered))
+        if remembered:
+            await asyncio.wait([lookup], timeout=HEAD_START_S)
+            if not lookup.done() or getattr(lookup.exception(), "errno", None) == socket.EAI_AGAIN:
+                on_sent()
+                ways = [partial(connect_to_first, [remembered], self.port), partial(self._others, lookup, remembered)]
+                return await first_success(ways)
+        with CONNECTIONS.allowing_for(_LOOKUP_VALID_S):
+            addresses = await asyncio.shield(lookup)
+        on_sent()
+        return await connect_to_first(sorted(addresses, key=lambda each: each != remembered), self.port)
+
+    async def _others(self, lookup: asyncio.Task[list[str]], remembered: str) -> socket.socket:
+        """Connect to one of the other addresses, once the name server has answered. Raises OSError."""
+        addresses = await asyncio.shield(lookup)
+        return await connect_to_first([each for each in addresses if each != remembered], self.port)
+
+    def _follow_lookup(self, remembered: str, lookup: asyncio.Task[list[str]]) -> None:
+        """Replace a remembered address that the name no longer has, although the old server may still answer."""
+        if not lookup.cancelled() and not lookup.exception() and remembered and remembered not in lookup.result():
+            self._remember(lookup.result()[0])
+
+    def _record(self, outcome: Outcome | None, attempt: Attempt | None = None) -> None:
+        """Record the outcome of a TCP connection, or None if no packet has left this machine."""
+
+        def change(own: History) -> History:
+            known = self._ledger.read()
+            now = self._clock.monotonic()
+            if attempt:
+                ended = replace(attempt, at=now, outcome=outcome) if outcome else None
+                own = policy.with_attempt(own, ended, now, instead_of=attempt)
+            return policy.with_connection(own, known, outcome, now) if outcome else own
+
+        self._ledger.update(change)
+
+    def _remember(self, address: str) -> None:
+        """Record the address to try first, or none."""
+        if is_name(self.host) and address != self._ledger.read(with_others=False).address:
+            self._ledger.update(lambda own: replace(own, address=address, address_at=self._clock.monotonic()))
+
+
+def _outcome_of(error: OSError) -> Outcome:
+    """Classify the error of a connection that was tried."""
+    if isinstance(error, FirewallRefusal):
+        return Outcome.REJECTED
+    return Outcome.SILENT if isinstance(error, TimeoutError) else Outcome.CLOSED
