@@ -32,7 +32,7 @@ from threefold.setup.from_stores.given import given_stores
 from threefold.setup.from_stores.members import members_of, voters_among
 from threefold.setup.from_stores.reading import Promotion, Reading, _promotion
 from threefold.setup.from_stores.review import GROUPS, HARMLESS, WHOLE_SECTIONS
-from threefold.setup.from_stores.successor import point_at_recovered, remove_mark, replace_switch
+from threefold.setup.from_stores.successor import may_lack_password, point_at_recovered, remove_mark, replace_switch
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.storage.quorum.announcements import encode_announcement
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
@@ -211,7 +211,11 @@ def test_a_recovery_changes_the_dsn_until_up_has_run(tmp_path: Path, listen: str
     point_at_recovered(settings, config := tmp_path / "dr/threefold.toml", tmp_path)
     assert set(load(config).system.dsn.split()) == {f"host={host}", "port=5433", "user=threefold", "dbname=shop"}
     remove_mark(settings)
+    assert not may_lack_password(settings)
     assert point_at_recovered(settings, config, tmp_path) == ""
+    assert may_lack_password(settings)
+    remove_mark(settings)
+    assert not may_lack_password(settings)
 
 
 def test_a_recovery_replaces_a_fail_over_that_is_newer_than_its_folder(tmp_path: Path) -> None:

@@ -275,6 +275,9 @@ class ExistingPrimarySteps:
         if successor.is_new(self._home.settings):
             self._home, self.primary = await first_login(self._home, self.primary, access, self._administrator)
             access = await self.primary.access()
+        elif access.error and self._administrator is not None and successor.may_lack_password(self._home.settings):
+            await self._administrator.renew_password(self.primary)
+            access = await self.primary.access()
         if self._administrator is not None and not access.complete:
             self._output.note(f"preparing the primary as {self._administrator.name}")
             try:

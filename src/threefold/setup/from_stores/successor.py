@@ -3,6 +3,9 @@
 Until `up` has logged in for the first time, the folder has a mark. While it does, `recover` points [system] dsn at the
 server that it has started, and `up --admin` gives the role the folder's new password. A folder that was made only for a
 look must not disturb a living site, so `up` refuses a primary that a DRaaS server still protects.
+
+An older folder gets another mark from `recover`. The recovered role has the password of the folder that protected the
+database at the recovered moment, which can be another folder. So `up --admin` renews the password there too.
 """
 
 from __future__ import annotations
@@ -39,6 +42,11 @@ def is_recovered(settings: Settings) -> bool:
     return False
 
 
+def may_lack_password(settings: Settings) -> bool:
+    """Whether a server was recovered with an older folder, and `up` has not logged in to it yet."""
+    return (settings.folder / local_files.RECOVERED).exists()
+
+
 def has_own_database(settings: Settings) -> bool:
     """Decide whether the settings name the folder's own database.
 
@@ -55,13 +63,19 @@ def has_source(settings: Settings, config: Path) -> bool:
 
 
 def remove_mark(settings: Settings) -> None:
-    with suppress(OSError):
-        (settings.folder / local_files.FROM_STORES).unlink()
+    for mark in (local_files.FROM_STORES, local_files.RECOVERED):
+        with suppress(OSError):
+            (settings.folder / mark).unlink()
 
 
 def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
-    """Make the settings name the server that runs in ``data_dir``, and return its dsn. "": nothing was changed."""
+    """Make the settings name the server that runs in ``data_dir``, and return its dsn. "": they are unchanged.
+
+    A folder that has protected a database before keeps its dsn, and only gets the mark for `may_lack_password`.
+    """
     if not is_new(settings):
+        with suppress(OSError):
+            (settings.folder / local_files.RECOVERED).touch()
         return ""
     try:
         server = read_pid_file(data_dir)
