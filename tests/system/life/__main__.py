@@ -7,11 +7,16 @@ import os
 import random
 import shutil
 import sys
+import tempfile
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 
+from tests.project.invariants.deliberate_faults import Fault
 from tests.support.certificates import trust_one_authority
+from tests.system.life import faults
+from tests.system.life.fixed import LIVES
 from tests.system.life.generator import generate
 from tests.system.life.run import Outcome, play, shrink
 from tests.system.life.software import Software, installed
@@ -26,6 +31,8 @@ def _options() -> argparse.Namespace:
     add("--disasters", type=int, default=2, help="in each life, at least")
     add("--changes", type=int, default=2, help="of the running system in each life, such as new keys")
     add("--steps", type=parse, action="append", help="play these, such as 'begin a; off a'; can be repeated")
+    add("--life", nargs="+", default=[], choices=LIVES, metavar="NAME", help="play these lives of fixed.py")
+    add("--faults", action="store_true", help="show that the lives catch each deliberate fault of faults.py")
     add("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="lives at a time")
     add("--commit", default="", help="test the product of this commit instead of the working tree")
     add("--margin", type=float, default=25, help="the seconds beyond max_wait in which production must save")
@@ -54,16 +61,37 @@ def _passes(given: argparse.Namespace, software: Software, name: str, steps: lis
     return not outcome.faults
 
 
+def _catches(margin_s: float, fault: Fault) -> bool:
+    outcome = faults.play_with(fault, margin_s)
+    if evidence := faults.evidence(fault, outcome):
+        shutil.rmtree(outcome.home)
+        print(f"{fault.name}: caught at `{outcome.steps[-1]}` of {fault.test}\n  {evidence:.300}", flush=True)
+    else:
+        print(f"{fault.name}: NOT CAUGHT; {fault.test} {outcome}", flush=True)
+    return bool(evidence)
+
+
+def _show_faults(given: argparse.Namespace) -> int:
+    with tempfile.TemporaryDirectory() as home, ThreadPoolExecutor(given.jobs) as pool:
+        trust_one_authority(Path(home))
+        caught = sum(pool.map(partial(_catches, given.margin), faults.FAULTS))
+    print(f"{caught} of {len(faults.FAULTS)} deliberate faults were caught")
+    return 0 if caught == len(faults.FAULTS) else 1
+
+
 def main() -> int:
     given = _options()
+    tempfile.tempdir = os.environ.setdefault("TMPDIR", "/dev/shm")  # an import has already chosen a folder
+    if given.faults:
+        return _show_faults(given)
     seeds = [first + offset for first in given.seed for offset in range(given.count)]
     lives = {f"seed {seed}": generate(seed, given.disasters, given.changes) for seed in seeds}
-    if given.steps:
-        lives = {f"life {number}": steps for number, steps in enumerate(given.steps, 1)}
+    if given.steps or given.life:
+        lives = {f"life {number}": steps for number, steps in enumerate(given.steps or (), 1)}
+        lives |= {name: parse(LIVES[name]) for name in given.life}
     if given.plan:
         print("\n".join(f"{name}: {written(steps)}" for name, steps in lives.items()))
         return 0
-    os.environ.setdefault("TMPDIR", "/dev/shm")
     with installed(given.commit) as software, ThreadPoolExecutor(given.jobs) as pool:
         trust_one_authority(software.home)
         passed = sum(pool.map(partial(_passes, given, software), lives, lives.values()))

@@ -6,6 +6,7 @@ import random
 import select
 import time
 from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -20,7 +21,8 @@ from tests.system.life.history import Content, History, Point
 from tests.system.life.machine import Machine
 
 LARGE = "large-"  # the file of a document whose name begins so is stored in a pack
-_LARGE_BYTES = 3_000_000
+MEDIUM = "medium-"
+_NOISE_BYTES = {LARGE: 3_000_000, MEDIUM: 100_000}
 _OWNER = "shop_owner"
 _SCHEMA = f"""
 CREATE TABLE commits (number int PRIMARY KEY);
@@ -61,22 +63,30 @@ class Commit:
         return self.point.returned
 
 
+def attachment(number: int, size: str) -> str:
+    """Returns the name of the file that belongs to a commit under load. ``size`` is `LARGE`, `MEDIUM` or ""."""
+    return f"{size}attachment-{number}"
+
+
 class Application:
-    def __init__(self, machine: Machine, database: str) -> None:
+    """``unjudged`` has the commits under load that were promised nothing. `read` leaves them out, with their files."""
+
+    def __init__(self, machine: Machine, database: str, unjudged: AbstractSet[int]) -> None:
+        self._unjudged = unjudged
         self.database = database
         self.machine = machine
         self.uploads: Path = machine.disk / "uploads"
         self.history = History(machine.name, [])
         self.commits: list[Commit] = []
 
-    def connect(self, database: str = "", user: str = SUPERUSER) -> psycopg.Connection[Any]:
+    def connect(self, database: str = "", user: str = SUPERUSER, host: str = "") -> psycopg.Connection[Any]:
         database = database or self.database
         login = {"user": user, "password": PASSWORD, "dbname": database, "options": "-c enable_seqscan=off"}
         reason = [""]
         for _ in Polls(f"database at {self.machine.name}", output=lambda: reason[0], every=0.5):
             try:
                 with self.machine.network():
-                    return psycopg.connect(host=self.machine.address, autocommit=True, **login)
+                    return psycopg.connect(host=host or self.machine.address, autocommit=True, **login)
             except psycopg.OperationalError as error:
                 reason[0] = str(error)
         raise Failed(reason[0])
@@ -133,6 +143,18 @@ class Application:
         self.commits.append(Commit(number, point, connection, time.monotonic()))
         return self.commits[-1]
 
+    def write_attachment(self, name: str) -> None:
+        """Writes a file for a commit under load. The history gets it only with `note_uploads`."""
+        (self.uploads / name).write_bytes(_file_of(name, name))
+
+    def note_uploads(self, names: Mapping[int, str]) -> None:
+        """Adds commits under load, each with its file, to the history. They have no order, so they are one point."""
+        if names:
+            content = self.history.content
+            files = {**content.files, **{name: name for name in names.values()}}
+            content = Content(content.commits.union(names), content.rows, files)
+            self.history.points.append(Point(content, returned=True, promised=True))
+
     def documents(self) -> list[str]:
         """Lists the documents that a user can open."""
         rows = self.sql("SELECT name FROM documents")
@@ -143,8 +165,10 @@ class Application:
             commits = frozenset(number for (number,) in connection.execute("SELECT number FROM commits"))
             rows = dict(connection.execute("SELECT name, text FROM documents").fetchall())
         paths = [*self.uploads.glob("[!.]*"), *self.uploads.glob("[!.]*/**/[!.]*")]
-        files = {str(path.relative_to(self.uploads)): _text_of(path) for path in paths if path.is_file()}
-        return Content(commits, rows, files)
+        left_out = {attachment(number, size) for number in self._unjudged for size in ("", *_NOISE_BYTES)}
+        paths = [path for path in paths if path.is_file() and path.name not in left_out]
+        files = {str(path.relative_to(self.uploads)): _text_of(path) for path in paths}
+        return Content(commits - self._unjudged, rows, files)
 
     def write_invoice(self) -> None:
         """Takes a number from a sequence, which fails if that is behind its table."""
@@ -167,8 +191,9 @@ class Application:
 
 
 def _file_of(name: str, text: str) -> bytes:
-    """Returns the content of a document's file: its text, and in a large one noise that depends on the text."""
-    noise = b"\n" + random.Random(text).randbytes(_LARGE_BYTES) if name.startswith(LARGE) else b""
+    """Returns the content of a document's file: its text, and in a larger one noise that depends on the text."""
+    size = _NOISE_BYTES.get(name[: name.find("-") + 1])
+    noise = b"\n" + random.Random(text).randbytes(size) if size else b""
     return text.encode() + noise
 
 

@@ -10,12 +10,13 @@ from tests.support.waiting import HANG_S, Failed, delay_thread
 from tests.system.life import desk_steps, recovery
 from tests.system.life.application import Commit
 from tests.system.life.history import Moment
-from tests.system.life.situation import Role
-from tests.system.life.steps import Step
+from tests.system.life.situation import Role, SiteState
+from tests.system.life.steps import STRAY_FILE, Step
 from tests.system.life.world import MAX_WAIT_S, Site, World
 from threefold.storage.kinds import unknown_keys
 
 _GUARD_ACTS_S = MAX_WAIT_S + 5  # the manual's bound
+_COMMITS_FOR_BUNDLES = 10  # a new leader compares the stores' speed before one gets bundles
 _WITHOUT_CLIENTS = {Role.UNFINISHED, Role.STANDBY}
 _STANDINGS = {Role.REPLACED: {"replaced"}, Role.COPY: {"copy"}, Role.STALE: {"replaced", "copy"}}
 
@@ -42,8 +43,8 @@ def waiting_commits(world: World) -> None:
 
 def stored_kinds(world: World) -> None:
     """Checks that the table of kinds has every key in the stores, so that the upkeep overlooks no object."""
-    for name in set(world.situation.stores) - {world.situation.lost_store}:
-        keys = world.stores.keys(name)
+    for name in set(world.situation.stores) - world.situation.away:
+        keys = {key for key in world.stores[name].objects() if STRAY_FILE not in key}
         if unknown := unknown_keys(keys):
             world.fault("kinds", f"the table lacks {len(unknown)} of {len(keys)} keys on {name}, such as {unknown[:5]}")
 
@@ -68,6 +69,12 @@ def save(world: World, site: Site, name: str = "", *, delete: bool = False) -> C
     return commit
 
 
+def save_rows(world: World, site: Site, count: int) -> None:
+    """Commits without a file, so that only the log makes these commits wait."""
+    for _ in range(count):
+        save(world, site, "no document", delete=True)
+
+
 def _wait_in_production(world: World, site: Site, commit: Commit) -> None:
     situation = world.situation
     if not situation.limited:
@@ -76,6 +83,8 @@ def _wait_in_production(world: World, site: Site, commit: Commit) -> None:
             raise Failed(f"commit {commit.number} does not return in production")
         if situation.sites[site.name].cut and commit.point.returned:
             world.fault("one history", f"commit {commit.number} has returned without the stores")
+        if situation.lacks_quorum and commit.point.returned:
+            world.fault("two stores", f"commit {commit.number} has returned with one store")
         return
     if not commit.returns(MAX_WAIT_S + world.margin_s):
         world.fault("max_wait", f"production has not saved commit {commit.number} in {MAX_WAIT_S + world.margin_s} s")
@@ -83,6 +92,8 @@ def _wait_in_production(world: World, site: Site, commit: Commit) -> None:
     world.longest_wait_s = max(world.longest_wait_s, waited_s)
     site.protected &= waited_s < MAX_WAIT_S - 1  # the guard looks once a second
     commit.point.promised = site.protected and commit.point.returned
+    if situation.lacks_quorum and commit.point.promised:
+        world.fault("two stores", f"commit {commit.number} has returned with one store, before max_wait")
 
 
 def is_protected(status: dict[str, Any]) -> bool:
@@ -104,35 +115,46 @@ def _note_protection(site: Site) -> None:
 
 
 def _check_production(world: World, site: Site, step: Step) -> None:
-    if not world.situation.sites[site.name].cut:
+    situation = world.situation
+    if not situation.sites[site.name].cut:
         site.unstored.clear()
     if not step.has("quiet"):
+        if situation.lacks_quorum:
+            save_rows(world, site, 1)
+        elif situation.is_recommended and situation.healthy and not (situation.troubles or site.sends_bundles):
+            save_rows(world, site, _COMMITS_FOR_BUNDLES)
         save(world, site)
-    if any(fault.check == "max_wait" for fault in world.faults):
+    if any(fault.check in {"max_wait", "two stores"} for fault in world.faults):
         return
-    if world.situation.healthy and not step.has("hasty"):
+    if situation.healthy and not step.has("hasty"):
         until_protected(site)
     elif is_protected(site.status()):
         _note_protection(site)
     else:
         site.protected = False
-    if not step.has("quiet") and not world.situation.having(Role.RIVAL):
+    world.steps_with_bundles += site.sends_bundles
+    if not step.has("quiet") and not situation.having(Role.RIVAL):
         world.moments.append(Moment(site.history, len(site.history.points), datetime.now(UTC), site.protected))
-    if site.protected:
+    if site.protected and situation.lacks_quorum:
+        world.fault("two stores", "status says that production is protected by one store")
+    elif site.protected:
         recovery.inspect(world, world.latest, "status")
 
 
 def _check_other_site(world: World, site: Site, step: Step) -> None:
     state = world.situation.sites[site.name]
-    if state.role is Role.REPLACED and (state.online or site.informed):
+    reads_stores = world.situation.reads_stores(site.name)
+    if state.role is Role.REPLACED and (reads_stores or site.informed):
         _check_replaced(world, site)
     elif not step.has("quiet") and not _has_waiting_client(site):
         save(world, site)
     if state.role is Role.RIVAL:
         if world.production.protected and is_protected(site.status()) and is_protected(world.production.status()):
             world.fault("one history", f"both production and its clone {site.name} say that they are protected")
-    elif state.online and state.role in _STANDINGS:
-        _check_report(world, site, state.role)
+    elif reads_stores and state.role in _STANDINGS and (state.role is Role.REPLACED or not state.has_old_settings):
+        _check_report(world, site, state)
+    elif state.online and state.role in _STANDINGS and is_protected(site.status()):
+        world.fault("report", f"status at {site.name} ({state.role.name.lower()}) says that it is protected")
 
 
 def _has_waiting_client(site: Site) -> bool:
@@ -150,25 +172,27 @@ def _check_replaced(world: World, site: Site) -> None:
     site.forbidden.append(commit)
 
 
-def _check_report(world: World, site: Site, role: Role) -> None:
+def _check_report(world: World, site: Site, state: SiteState) -> None:
     deadline = time.monotonic() + world.margin_s
-    while (fault := _fault_of_report(site, role, status := site.status())) and time.monotonic() < deadline:
+    while (fault := _fault_of_report(site, state, status := site.status())) and time.monotonic() < deadline:
         if is_protected(status) or "standing" not in status:
             break
         delay_thread(2)
     if fault:
-        world.fault("report", f"status at {site.name} ({role.name.lower()}) {fault}")
+        world.fault("report", f"status at {site.name} ({state.role.name.lower()}) {fault}")
 
 
-def _fault_of_report(site: Site, role: Role, status: dict[str, Any]) -> str:
+def _fault_of_report(site: Site, state: SiteState, status: dict[str, Any]) -> str:
     standing = status.get("standing") or {}
     only_here = [commit.number for commit in site.unstored if commit.point.returned]
     if (status.get("former_primary") or {}).get("site") == site.name:
         return ""  # after a switch, `status` describes the active site, and says that this one's changes are lost
     if is_protected(status):
         return "says that it is protected"
-    if standing.get("state") not in _STANDINGS[role]:
-        return f"has the standing {standing}"
+    if standing.get("state") not in _STANDINGS[state.role]:
+        return f"has the standing {standing}" if standing else f"has no standing: {status.get('message')}"
+    if state.has_old_settings:  # it may be unable to read the log, and so to count its own commits
+        return "" if (standing["replaced_by"] or {}).get("host") else f"does not name the successor: {standing}"
     if only_here and standing["state"] == "replaced":
         count = standing["only_here"]
         is_too_low = count and count["exact"] and count["transactions"] < len(only_here)

@@ -1,12 +1,9 @@
 """Lists the lives that the tests play. Together they have every kind of step."""
 
-IN_EVERY_RUN = {
+LIVES = {
     "old-site-boots": "begin a; off a; recover b; protect b; off b; boot a; boot b",
     "rehearsal-and-clone": "begin a; recover b quiet; rehearse b; clone c; boot c",
     "files-later": "begin a archive; damage a quiet; destroy a; recover b to=1 later; protect b",
-}
-
-EXTRA = {
     "wrong-moment-first": """
         begin a; work a; work a; destroy a; recover b to=2; protect b; off b
         recover c to=4; protect c; boot b; off c; idle b seconds=130; boot c; take_over b
@@ -31,9 +28,9 @@ EXTRA = {
     """,
     "old-site-after-fail-over": "begin a; off a; recover b; protect b; failover c; boot a; take_over a",
     "two-sites": "begin a forever; begin_recovery c; failover b; boot a; failback a; destroy a; recover c; protect c",
-    "stores-change": "begin a; rotate_keys a; overwrite a; fill_stores a",
+    "stores-change": "begin a buckets; rotate_keys a; overwrite a; fill_stores a",
     "sftp-store": """
-        begin a sftp; unmount_disk a; empty_store S3; prune a; scrub a; lose_store S1; destroy a; recover b; protect b
+        begin a; unmount_disk a; empty_store S1; prune a; scrub a; lose_store S2; destroy a; recover b; protect b
     """,
     "old-copies": """
         begin a; pin a; replace_store S2; rotate_keys a; undo a; drill a; destroy a; recover b; protect b
@@ -44,6 +41,21 @@ EXTRA = {
     "owner-after-upgrade": "begin a released; upgrade a; copy_database a",
     "new-cluster": "begin a; move_by_dump a; lose_segments a; destroy a; recover b; protect b",
     "machine-changes": "begin a; break_alerts a; jump_clock a; fill_disk a",
+    "disaster-during-commits": "begin a; destroy a busy=rows lag=S1,S2 lose=S3; recover b; protect b",
+    "disaster-during-uploads": """
+        begin a; off a busy=files lag=S1,S2,S3; boot a; destroy a busy=files lag=S2 lose=S1 snapshot
+        recover b; protect b; return_store S1; failover c busy=files
+    """,
+    "two-stores-away": "begin a; lose_store S1; lose_store S2 silent; off a; boot a; return_store S1; return_store S2",
+    "full-stores": "begin a; fill_store S1; prune a; return_store S1; fill_store S3; destroy a; recover b; protect b",
+    "pinned-copy-becomes-production": "begin a; pin a; destroy a; recover b pin; protect b",
+    "own-folder-again": """
+        begin a; damage a quiet; recover b reuse=a to=1; protect b; off b; recover c; protect c; change_master_key c
+        off c; recover d reuse=b; protect d
+    """,
+    "old-keys": """
+        begin a; off a; recover b; protect b; image b; rotate_keys b; boot a; roll_back b; take_over a
+    """,
     "emergency-desk": """
         begin a; connect_desk a; clone b; boot b; recover c; rehearse c; cut a; off b; off c
         recover d; protect d; reconnect a; destroy d; off a; boot a; recover e; protect e

@@ -143,6 +143,20 @@ class Machine:
         if self._switch is not None and self._power is not None:
             self._switch._ip(f"link set {self._line} {'up' if connected else 'down'}")
 
+    def limit_line(self, bits_per_second: int | None) -> None:
+        """Slows down the traffic to this machine. None ends that."""
+        limit = f"tbf rate {bits_per_second} burst 16k limit 64k" if bits_per_second else "pfifo"
+        self._switch.shell(f"PATH=$PATH:/usr/sbin tc qdisc replace dev {self._line} root {limit}")
+
+    @property
+    def enter(self) -> list[str]:
+        """The beginning of a command that runs on this machine."""
+        return ["nsenter", f"--target={self._first_pid}", "--all"]
+
+    def seen_inside(self, path: Path) -> Path:
+        """Returns a path that leads through this machine's own mounts, for as long as it runs."""
+        return Path(f"/proc/{self._first_pid}/root{path}")
+
     def threefold(self, words: str, module: str = "threefold", **variables: str) -> Command:
         """Starts a command with ``--json``, in the folder of the disk."""
         arguments = shlex.split(words)
@@ -151,8 +165,7 @@ class Machine:
 
     def shell(self, script: str) -> None:
         """Runs commands as root, in the folder of the disk. Raises Failed if one fails."""
-        enter = ["nsenter", f"--target={self._first_pid}", "--all"]
-        self._start("shell", [*enter, "sh", "-ec", f"cd {DISK}; {script}"], {}).result()
+        self._start("shell", [*self.enter, "sh", "-ec", f"cd {DISK}; {script}"], {}).result()
 
     def set_clock(self, *, ahead: timedelta) -> None:
         """Sets the clock of Threefold's own code. PostgreSQL and the libraries keep the right one."""
@@ -161,13 +174,22 @@ class Machine:
     def start_postgres(self, data: str = "data") -> None:
         user = self.software.account
         (self.disk / data / "postmaster.pid").unlink(missing_ok=True)
-        enter = ["nsenter", f"--target={self._first_pid}", "--all", f"--setuid={user.uid}", f"--setgid={user.gid}"]
+        enter = [*self.enter, f"--setuid={user.uid}", f"--setgid={user.gid}"]
         server = self._start("postgres", [*enter, self.software.postgres / "postgres", "-D", f"{DISK}/{data}"], {})
         if not server.prints("ready to accept connections"):
             raise server.failure()
 
+    def stop_postgres(self) -> None:
+        user = self.software.account
+        self.shell(f"setpriv --reuid={user.uid} --regid={user.gid} --clear-groups pg_ctl -D data stop")
+
     def take_image(self, image: Path) -> None:
         """Copies the disk while all processes stand still, as a hypervisor does."""
+        with self.frozen():
+            copy_folder(self.disk, image)
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
         stopped: set[psutil.Process] = set()
         while running := set(self._processes()) - stopped:
             stopped |= running
@@ -175,7 +197,7 @@ class Machine:
                 with suppress(psutil.NoSuchProcess):
                     process.suspend()
         try:
-            copy_folder(self.disk, image)
+            yield
         finally:
             for process in stopped:
                 with suppress(psutil.NoSuchProcess):
@@ -216,6 +238,7 @@ class Machine:
             "PGPASSWORD": PASSWORD,
             "AWS_EC2_METADATA_DISABLED": "true",
             "SSL_CERT_FILE": os.environ.get("SSL_CERT_FILE", ""),
+            "THREEFOLD_ATTEMPTS_DIR": "/run",  # instead of /dev/shm, which all machines share
             RUN_FOLDER: str(self.software.home),
         }
         if self._authority.exists():

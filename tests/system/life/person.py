@@ -5,13 +5,14 @@ from __future__ import annotations
 import random
 import re
 import shutil
+import time
 from copy import deepcopy
 from dataclasses import replace
 from datetime import datetime
 
 from tests.support.postgres.cluster import SUPERUSER
 from tests.support.waiting import delay_thread
-from tests.system.life import checks, desk_steps, findings, recovery, store_steps, switch_steps
+from tests.system.life import checks, desk_steps, findings, load, recovery, settings, store_steps, switch_steps
 from tests.system.life.changes import at_stores, in_application, on_machine
 from tests.system.life.history import Moment, Point, Recovered, faults_of
 from tests.system.life.machine import DISK, RESULT, Command, copy_folder
@@ -23,8 +24,10 @@ from tests.system.life.world import MAX_WAIT_S, UP, Site, World
 _UP_AS_ADMIN = f"{UP} --admin {SUPERUSER}"
 _ARCHIVED_FILES = 1010  # --files-later restores a set of up to 1,000 files before the start
 _PITR_S = 1
+_FILES_KEPT_S = 61  # a prune keeps the versions of files from a minute before its oldest snapshot
 _IDLE_S = 20  # PostgreSQL writes a last record up to 15 s after a commit
 _REFUSED = 3
+_NEED_PROTECTION = {"clone", "image", "image_store", "failover", "failback", "undo", "drill", "snapshot", "rehearse"}
 
 
 class Person:
@@ -35,30 +38,30 @@ class Person:
 
     def __call__(self) -> None:
         world, step = self._world, self._step
-        if step.verb in {"clone", "image", "failover", "failback", "undo", "drill", "snapshot", "rehearse"}:
+        if step.verb in _NEED_PROTECTION or step.value("busy"):
             self._until_protected()
+        world.situation.apply(step)
+        if step.value("reuse"):
+            world.add_site(step.subject, world.sites[step.value("reuse")].machine)
         if step.verb.endswith("_store"):
-            getattr(store_steps, step.verb)(world, step.subject)
-            world.situation.apply(step)
+            getattr(store_steps, step.verb)(world, world.stores[step.subject], step)
         elif step.verb in CHANGES and step.verb != "pin":
             self._change()
         else:
-            world.situation.apply(step)
             getattr(self, step.verb)(world.site(step.subject))
 
     def begin(self, site: Site) -> None:
         """Protects a new application.
 
         ``forever``: without max_wait. ``archive``: with many old files. ``released``: with the released build.
-        ``sftp``: one store is an OpenSSH server.
+
+        S1 and S2 are OpenSSH servers, and S3 is a bucket that charges. With ``buckets`` or ``released``, the stores are
+        three buckets that do not charge. With ``sftp``, S3 of those is an OpenSSH server.
         """
         world, step = self._world, self._step
-        world.stores.machine.commit = site.machine.commit
-        world.stores.machine.power_on()
-        if world.situation.has_sftp:
-            world.stores.add_sftp()
+        world.switch.power_on()
         for name in world.situation.stores:
-            world.stores.start(name)
+            world.add_store(name)
         copy_folder(world.empty_database, site.machine.disk / "data")
         site.machine.power_on()
         site.machine.start_postgres()
@@ -68,6 +71,8 @@ class Person:
         world.init(site, f"--database {database} --name shop --files uploads={DISK}/uploads --max-wait {wait}")
         site.configure("retention", pitr=f"{_PITR_S}s", daily=0, weekly=0, monthly=0, grace="0s")
         _require_start(site.threefold(_UP_AS_ADMIN))
+        if world.situation.is_recommended:
+            store_steps.until_bundles(world)
 
     def work(self, site: Site) -> None:
         """Uploads, changes and deletes a document. Other sites than production also load test data."""
@@ -105,18 +110,27 @@ class Person:
             self._world.lacks_packs = False
 
     def pin(self, site: Site) -> None:
-        """Pins a snapshot, works on, and prunes the log after it. Then every pin of the life is recovered."""
+        """Pins a snapshot, works on, and prunes the log after it. Then every pin of the life is recovered.
+
+        ``only``: the step ends after the pin and some work.
+        """
         world = self._world
         self._until_protected()
         name = f"copy-{len(world.pins)}"
         taken = site.threefold(f"snapshot --pin {name}").result()
         at = datetime.fromisoformat(taken["taken"])
         world.pins[name] = Moment(site.history, len(site.history.points), at, protected=True)
+        checks.save(world, site, site.application.documents()[0])
+        if self._step.has("only"):
+            self.work(site)
+            return
+        is_old_at = time.monotonic() + _FILES_KEPT_S
         for _ in range(3):
             self.work(site)
             site.application.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 17000000))")  # a segment
         site.restart_up()  # the newest epoch's log is never deleted
         checks.until_protected(site)
+        delay_thread(max(0, is_old_at - time.monotonic()))
         self.prune(site)
         snapshots = {each["id"]: each for each in site.threefold("list").result()["snapshots"]}
         if not (
@@ -166,10 +180,13 @@ class Person:
         site.application.sql(*[segment] * (SLOT_LIMIT_MB + 4), "CHECKPOINT")
 
     def off(self, site: Site) -> None:
+        """Cuts the power. With ``busy=files`` or ``busy=rows``, clients are writing; see `load.strike`."""
+        if self._step.value("busy"):
+            load.strike(self._world, site, self._step)
         site.power_off()
 
     def destroy(self, site: Site) -> None:
-        site.power_off()
+        self.off(site)
         shutil.rmtree(site.machine.disk)
 
     def boot(self, site: Site) -> None:
@@ -182,7 +199,7 @@ class Person:
         site.boot(connected=not state.cut)
         if site.has_agent and state.role is Role.REPLACED:
             _start_by_hand(site)
-        site.informed |= state.role is Role.REPLACED and state.online
+        site.informed |= state.role is Role.REPLACED and world.situation.reads_stores(site.name)
         if state.role is Role.RIVAL:
             world.undecided = True
             checks.save(world, site)
@@ -199,7 +216,7 @@ class Person:
 
     def image(self, site: Site) -> None:
         site.machine.take_image(site.machine.disk.with_suffix(".image"))
-        site.image = site.history.branch(site.name)
+        site.image = site.history.branch(site.machine.name)
         self._work_on(site)
 
     def roll_back(self, site: Site) -> None:
@@ -212,6 +229,10 @@ class Person:
         site.application.history = site.image
         site.history.strays = abandoned.history.versions()  # the roll-back has just deleted the newer files
         site.boot()
+        if self._before.sites[site.name].image_has_old_settings:
+            if world.situation.limited:
+                checks.save(world, site)
+            self._update_and_restart(site)
         checks.save(world, site)
 
         def new_losses(status: dict) -> list[dict]:
@@ -236,18 +257,20 @@ class Person:
 
         ``to=N``: the time of the Nth last check. ``later``: with --files-later, which is killed when the application
         can start. ``sorts``: the machine sorts differently. ``interrupt=N``: a first attempt is killed at its Nth line.
+        ``pin``: the newest pinned copy, if there is one. ``reuse=a``: with --reuse, in the folder of that site.
         """
         world, step = self._world, self._step
+        if step.value("reuse"):
+            self._recover_in_place(site)
+            return
         is_repeated = site.settings.exists()
         if not is_repeated:
             if step.has("sorts"):
                 (site.machine.disk / "locales").symlink_to(world.software.other_locales())
             recovery.prepare(world, site)
-        words = latest = recovery.BY_THE_SHEET + " --files-later" * step.has("later")
-        moment = world.latest
-        if step.value("to") and world.moments:
-            moment = world.moments[-int(step.value("to")) :][0]
-            words += f" --to {moment.time.isoformat()}"
+        latest = recovery.BY_THE_SHEET + " --files-later" * step.has("later")
+        moment, target = self._target()
+        words = latest + target
         if step.value("interrupt"):
             recovery.interrupt(site, words, int(step.value("interrupt")))
             is_repeated = True
@@ -255,11 +278,39 @@ class Person:
         if is_repeated and not recovery.has_recovered(command) and command.code() in {2, _REFUSED}:
             recovery.erase(site)
             command = recovery.attempt(world, site, words, moment)
-        if moment.may_be_refused and not recovery.has_recovered(command):
+        if self._may_be_refused(moment) and not recovery.has_recovered(command):
             recovery.erase(site)
             moment = world.latest
             command = recovery.attempt(world, site, latest, moment)
         recovery.judge(world, site, command, moment)
+
+    def _recover_in_place(self, site: Site) -> None:
+        world, name = self._world, self._step.value("reuse")
+        has_nothing_to_lose = world.sites[name].protected
+        recovery.prepare_reuse(world, world.sites[name], is_running=self._before.sites[name].running)
+        latest = f"{recovery.BY_THE_SHEET} --reuse"
+        moment, target = self._target()
+        command = recovery.attempt(world, site, latest + target, moment)
+        if self._may_be_refused(moment) and not recovery.has_recovered(command):
+            moment = world.latest
+            command = recovery.attempt(world, site, latest, moment)
+        if has_nothing_to_lose and "--accept-loss" in site.recovery:
+            world.fault("recovery", f"{command.log.name} needs --accept-loss, although the site was protected")
+        recovery.judge(world, site, command, moment)
+
+    def _target(self) -> tuple[Moment, str]:
+        """Returns the moment that the step recovers, and the option of `recover` for it."""
+        world, step = self._world, self._step
+        if step.has("pin") and world.pins:
+            name = next(reversed(world.pins))
+            return world.pins[name], f" --to pin:{name}"
+        if step.value("to") and world.moments:
+            moment = world.moments[-int(step.value("to")) :][0]
+            return moment, f" --to {moment.time.isoformat()}"
+        return world.latest, ""
+
+    def _may_be_refused(self, moment: Moment) -> bool:
+        return moment.may_be_refused and moment not in self._world.pins.values()
 
     def finish_files(self, site: Site) -> None:
         """Continues the recovery with --files-later, unless it was faster than its interruption."""
@@ -300,6 +351,8 @@ class Person:
         site.forbidden.clear()
         site.informed = False
         self._world.sites[self._before.production].protected = False
+        if self._before.sites[site.name].has_old_settings:
+            self._update_and_restart(site)
         for booting in site.started[:1]:  # none at a site that has run since its set-up
             booting.prints("starting the")
         _require_start(site.threefold(f"{_UP_AS_ADMIN} --take-over"))
@@ -310,7 +363,7 @@ class Person:
         site.services = []
 
     def failover(self, site: Site) -> None:
-        switch_steps.fail_over(self._world, self._world.sites[self._before.production], site)
+        switch_steps.fail_over(self._world, self._world.sites[self._before.production], site, self._step)
 
     def failback(self, site: Site) -> None:
         switch_steps.fail_back(self._world, self._world.sites[self._before.production], site)
@@ -318,12 +371,12 @@ class Person:
     def upgrade(self, site: Site) -> None:
         """Installs the build under test on all machines, and restarts the stores and production."""
         world = self._world
-        for machine in (world.stores.machine, *(each.machine for each in world.sites.values())):
-            machine.commit = world.software.commit
-        for name in world.situation.stores:
-            if name != world.situation.lost_store:
-                world.stores.stop(name)
-                world.stores.start(name)
+        for each in (*world.members, *world.sites.values()):
+            each.machine.commit = world.software.commit
+        for store in world.members:
+            if store.name not in world.situation.away:
+                store.stop()
+                store.start()
         site.restart_up()
 
     def _change(self) -> None:
@@ -339,6 +392,11 @@ class Person:
     def _until_protected(self) -> None:
         if self._before.healthy and not self._world.production.protected:
             checks.until_protected(self._world.production)
+
+    def _update_and_restart(self, site: Site) -> None:
+        site.power_off()
+        settings.update(self._world, site)
+        site.boot()
 
     def _work_on(self, site: Site) -> None:
         site.protected = False  # the guard counts the pause for the image as a wait

@@ -9,9 +9,10 @@ from datetime import datetime
 from typing import Any
 
 from tests.support.waiting import Polls
+from tests.system.life import settings
 from tests.system.life.history import Moment, Point, Recovered, allowed_files, faults_of, reached
 from tests.system.life.machine import DISK, Command
-from tests.system.life.world import Site, World
+from tests.system.life.world import SPARE, Site, World
 
 BY_THE_SHEET = f"recover --into {DISK}/data --start --port 5432 --set listen_addresses=* --production"
 _WARNING = re.compile(r"may be missing|may lack|are missing|unprotected")
@@ -23,6 +24,18 @@ def prepare(world: World, site: Site) -> None:
     site.machine.power_on()
     desk = world.desk.sheet_option if world.desk else ""
     world.init(site, f"--from-stores {desk}")
+
+
+def prepare_reuse(world: World, former: Site, *, is_running: bool) -> None:
+    """Stops what runs on a site's machine, so that `recover --reuse` can use its folder."""
+    if is_running:
+        former.application.disconnect()
+        former.stop_up()
+        former.machine.stop_postgres()
+    else:
+        former.machine.power_on()
+        (former.machine.disk / "data/postmaster.pid").unlink(missing_ok=True)
+    settings.update(world, former)
 
 
 def interrupt(site: Site, words: str, lines: int | None = None) -> None:
@@ -44,7 +57,7 @@ def erase(site: Site) -> None:
 
 
 def attempt(world: World, site: Site, words: str, moment: Moment) -> Command:
-    """Runs `recover`, and answers its question about the history. With --files-later, it is killed at the start."""
+    """Runs `recover`, and answers its questions. With --files-later, it is killed at the start."""
     site.recovery = words
     command = site.threefold(words)
     if command.prints(_CAN_START):
@@ -53,6 +66,8 @@ def attempt(world: World, site: Site, words: str, moment: Moment) -> Command:
         if not world.undecided:
             world.fault("recovery", f"{command.log.name} asks, although the person has decided: {histories}")
         return attempt(world, site, f"{words} --history {_chosen(histories, moment)}", moment)
+    elif "--accept-loss" in command.last("error").get("hint", "") and "--accept-loss" not in words:
+        return attempt(world, site, f"{words} --accept-loss", moment)
     return command
 
 
@@ -84,7 +99,7 @@ def judge(world: World, site: Site, command: Command, moment: Moment, check: str
     if missed := site.application.missed_logins():
         world.fault(check, f"{command.log.name}: an index does not find {missed} users")
     length = reached(moment, found) or moment.length
-    history = moment.history.branch(site.name, length)
+    history = moment.history.branch(site.machine.name, length)
     if unfinished:
         assumed, allowed = history.content.files, allowed_files(moment, recovered, length)
         to_come = set().union(*allowed) - found.files.keys()
@@ -102,7 +117,7 @@ def named_files(command: Command) -> frozenset[str]:
 
 def inspect(world: World, moment: Moment, check: str, options: str = "") -> None:
     """Recovers on a spare machine, and erases the result. That changes nothing in the stores."""
-    site = world.site(f"spare-{world.situation.stores[-1].lower()}")
+    site = world.site(SPARE)
     if not site.settings.exists():
         prepare(world, site)
     judge(world, site, attempt(world, site, f"{BY_THE_SHEET} {options}", moment), moment, check)

@@ -27,11 +27,17 @@ class Outcome:
     home: Path
     recoveries: int
     longest_wait_s: float
+    steps_with_bundles: int
+    commits_in_disasters: int
+    took_s: float
 
     def __str__(self) -> str:
         if not self.faults:
-            waits = f"production waited {self.longest_wait_s:.1f} s at most"
-            return f"passed: {len(self.steps)} steps, {self.recoveries} recoveries, {waits}"
+            return (
+                f"passed in {self.took_s:.0f} s: {len(self.steps)} steps ({self.steps_with_bundles} with bundles), "
+                f"{self.recoveries} recoveries, {self.commits_in_disasters} commits during disasters, "
+                f"production waited {self.longest_wait_s:.1f} s at most"
+            )
         faults = "".join(f"\n  {fault.check}: {fault.text}" for fault in self.faults)
         return (
             f"failed{faults}\n  logs: {self.home}/logs\n  python -m tests.system.life --steps '{written(self.steps)}'"
@@ -44,6 +50,7 @@ def play(steps: list[Step], software: Software, margin_s: float, passed_over: fr
     The life goes on after a fault of the checks in ``passed_over``, to show what follows from it.
     """
     assert possible(steps) == steps, f"only these steps are possible: {written(possible(steps))}"
+    began = time.monotonic()
     world = World(folder("tf-life-"), software, steps, margin_s)
     taken: list[Step] = []
     try:
@@ -58,6 +65,8 @@ def play(steps: list[Step], software: Software, margin_s: float, passed_over: fr
         else:
             for name in world.situation.sites:
                 world.sites[name].power_off()
+            if world.situation.lacks_quorum:
+                Person(world, Step("return_store", min(world.situation.away)))()
             recovery.inspect(world, world.latest, "recovery")
             checks.stored_kinds(world)
     except Failed as error:
@@ -67,7 +76,16 @@ def play(steps: list[Step], software: Software, margin_s: float, passed_over: fr
         world.close()
     if not world.faults:
         shutil.rmtree(world.home)
-    return Outcome(taken, list(dict.fromkeys(world.faults)), world.home, world.recoveries, world.longest_wait_s)
+    return Outcome(
+        steps=taken,
+        faults=list(dict.fromkeys(world.faults)),
+        home=world.home,
+        recoveries=world.recoveries,
+        longest_wait_s=world.longest_wait_s,
+        steps_with_bundles=world.steps_with_bundles,
+        commits_in_disasters=world.commits_in_disasters,
+        took_s=time.monotonic() - began,
+    )
 
 
 def shrink(steps: list[Step], fails: Callable[[list[Step]], bool]) -> list[Step]:

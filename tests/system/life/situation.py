@@ -6,7 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from tests.system.life.steps import CHANGES, SFTP_STORE, Step
+from tests.system.life.steps import CHANGES, Step
+
+_WITHOUT_QUORUM = {"work", "idle", "off", "destroy", "boot"}  # the steps of production while two stores are away
 
 
 class Role(Enum):
@@ -23,6 +25,14 @@ class Role(Enum):
     STANDBY = auto()
 
 
+class Trouble(Enum):
+    """The fault of a store that lasts until `return_store`."""
+
+    AWAY = auto()
+    FULL = auto()
+    UNREADABLE_FILE = auto()
+
+
 @dataclass
 class SiteState:
     role: Role
@@ -33,6 +43,9 @@ class SiteState:
     lacks_files: bool = False  # its recovery with --files-later has not ended
     paired: bool = False  # its settings have the addresses of two sites
     outdated: bool = False  # another site may have led since this one's recovery began
+    has_old_settings: bool = False  # the stores, their access keys or the master key have changed without it
+    image_has_old_settings: bool = False
+    closed_stores: set[str] = field(default_factory=set)  # its settings lack these, or have revoked keys for them
 
     @property
     def online(self) -> bool:
@@ -44,11 +57,14 @@ class Situation:
     sites: dict[str, SiteState] = field(default_factory=dict)
     production: str = ""
     stores: list[str] = field(default_factory=lambda: ["S1", "S2", "S3"])
-    lost_store: str = ""
+    ssh_servers: set[str] = field(default_factory=set)  # the other stores are buckets
+    troubles: dict[str, Trouble] = field(default_factory=dict)
+    imaged_stores: set[str] = field(default_factory=set)
+    is_recommended: bool = False  # two SSH servers, and a bucket that charges
     limited: bool = True  # max_wait is set
     released: bool = False  # the released build runs, which cannot tell two primaries apart
     has_archive: bool = False
-    has_sftp: bool = False
+    has_moved: bool = False  # to another database system, by a dump
     has_desk: bool = False
     disasters: int = 0
 
@@ -58,7 +74,25 @@ class Situation:
     @property
     def healthy(self) -> bool:
         """Whether production can be protected."""
-        return self.sites[self.production].online and not self.having(Role.RIVAL)
+        return self.sites[self.production].online and not self.having(Role.RIVAL) and not self.lacks_quorum
+
+    @property
+    def away(self) -> set[str]:
+        return {name for name, trouble in self.troubles.items() if trouble is Trouble.AWAY}
+
+    @property
+    def lacks_quorum(self) -> bool:
+        return len(self.away) > 1
+
+    @property
+    def maintained(self) -> list[str]:
+        """The sites whose settings and keys the person keeps up to date."""
+        return self.having(Role.PRODUCTION, Role.CANDIDATE, Role.UNFINISHED)
+
+    def reads_stores(self, name: str) -> bool:
+        """Whether a site can read two of the present stores."""
+        site = self.sites[name]
+        return site.online and len(set(self.stores) - self.away - site.closed_stores) > 1
 
     @property
     def leader_lives(self) -> bool:
@@ -70,20 +104,51 @@ class Situation:
         if step.verb.endswith("_store"):
             return self._allows_at_store(step)
         site = self.sites.get(step.subject)
+        if self.lacks_quorum and not (step.subject == self.production and step.verb in _WITHOUT_QUORUM):
+            return False
+        if not (self._allows_load(step) and self._allows_reuse(step)):
+            return False
         if site is None or site.role is Role.UNFINISHED:
             return self._allows_at_new_site(step) and (site is None or step.verb == "recover")
         return not site.destroyed and site.role is not Role.STANDBY and self._allows_at_site(step, site)
 
     def _allows_at_store(self, step: Step) -> bool:
-        """At most one store is faulty at a time."""
-        can_fail = step.subject in self.stores and self.lost_store in {"", step.subject} and self.healthy
-        can_replace = can_fail and not self._paired and not (self.has_sftp and step.subject == SFTP_STORE)
-        return {
-            "lose_store": can_fail and not self.lost_store,
-            "return_store": step.subject == self.lost_store,
-            "empty_store": can_fail,
-            "replace_store": can_replace and sum(site.running for site in self.sites.values()) == 1,
+        """At most one store is faulty at a time, except that two can be away."""
+        name = step.subject
+        is_only_fault = self.healthy and self.troubles.keys() <= {name}
+        is_new_fault = self.healthy and not (self.troubles or self.released)
+        can_restart = not (self._paired or self.sites[self.production].lacks_files)
+        can_be_second = len(self.away) == 1 and not (self._paired or self.released or self.has_desk)
+        is_allowed = {
+            "lose_store": name not in self.troubles and (not self.troubles or can_be_second),
+            "return_store": name in self.troubles,
+            "fill_store": is_new_fault,
+            "litter_store": is_new_fault and can_restart,
+            "empty_store": is_only_fault,
+            "image_store": is_new_fault,
+            "roll_back_store": is_only_fault and name in self.imaged_stores and (can_restart or not step.has("unseen")),
+            "replace_store": is_only_fault and not (self._paired or self.released),
         }[step.verb]
+        return name in self.stores and is_allowed
+
+    def _allows_load(self, step: Step) -> bool:
+        """Whether the step's options for a disaster under load fit. It strikes a protected production."""
+        if not step.value("busy"):
+            return not (step.value("lag") or step.value("lose"))
+        strikes = step.verb == "failover" or (step.verb in {"off", "destroy"} and step.subject == self.production)
+        has_stores = {*step.values("lag"), *step.values("lose")} <= set(self.stores)
+        has_one_fault = len({*self.troubles, *step.values("lose")}) <= 1
+        return strikes and self.healthy and has_stores and has_one_fault and not (self.released or self.has_desk)
+
+    def _allows_reuse(self, step: Step) -> bool:
+        """Whether a recovery can use the folder of the site that ``reuse=`` names. That site then exists no more."""
+        if not step.value("reuse"):
+            return True
+        former = self.sites.get(step.value("reuse"))
+        if former is None or former.destroyed or former.role not in {Role.PRODUCTION, Role.REPLACED}:
+            return False
+        is_plain = not (step.has("later") or step.has("sorts") or step.value("interrupt") or step.subject in self.sites)
+        return is_plain and not (former.cut or former.lacks_files or self._paired or self.released or self.has_moved)
 
     def _allows_at_new_site(self, step: Step) -> bool:
         production = self.sites[self.production]
@@ -103,18 +168,18 @@ class Situation:
         is_decided = site.role not in {Role.CANDIDATE, Role.RIVAL}
         is_contested = is_production and bool(self.having(Role.RIVAL))
         can_replace = is_beside or is_contested
-        can_change = leads and not (self.released or self.lost_store or self._paired or site.lacks_files)
+        can_change = leads and not (self.released or self.troubles or self._paired or site.lacks_files)
         return {
             **dict.fromkeys(CHANGES, can_change),
-            **dict.fromkeys(("overwrite", "fill_stores"), can_change and not self.has_sftp),
-            "unmount_disk": can_change and self.has_sftp,
+            "fill_stores": can_change and not self.ssh_servers,
+            "unmount_disk": can_change and bool(self.ssh_servers),
             "connect_desk": can_change and len(self.sites) == 1 and not self.has_desk,
             "work": site.running and site.role not in {Role.REPLACED, Role.STALE} and (self.limited or leads),
             "damage": leads and not site.lacks_files,
             "idle": site.running,
             "snapshot": leads or (is_beside and site.online),
             "prune": leads or ((is_beside or site.role is Role.RIVAL) and site.online),
-            "scrub": leads and not self.lost_store,
+            "scrub": leads and not self.troubles,
             "drill": leads,
             "undo": leads,
             "cut": not site.cut and (leads or site.role in {Role.REPLACED, Role.COPY}),
@@ -129,7 +194,7 @@ class Situation:
             "rehearse": site.role is Role.CANDIDATE and self.healthy,
             "finish_files": leads and site.lacks_files,
             "take_over": can_replace and site.online and not site.paired and not self.having(Role.CANDIDATE),
-            "detach": site.role is Role.COPY and site.online,
+            "detach": site.role is Role.COPY and site.online and not site.has_old_settings,
             "failback": site.paired and site.role is Role.REPLACED and self.healthy and self._production_is_paired,
             "upgrade": leads and self.released,
         }.get(step.verb, False)
@@ -137,8 +202,8 @@ class Situation:
     def _can_boot(self, site: SiteState) -> bool:
         if site.role is not Role.CLONE:
             return True
-        is_down = not self.sites[self.production].running
-        return self.healthy or (is_down and not self.having(Role.RIVAL, Role.CANDIDATE))
+        can_lead = not (self.sites[self.production].running or site.has_old_settings)
+        return self.healthy or (can_lead and not self.having(Role.RIVAL, Role.CANDIDATE))
 
     @property
     def _paired(self) -> bool:
@@ -150,13 +215,13 @@ class Situation:
 
     def apply(self, step: Step) -> None:
         if step.verb.endswith("_store"):
-            self.lost_store = step.subject if step.verb == "lose_store" else ""
-            if step.verb == "replace_store":
-                self.stores = [*(each for each in self.stores if each != step.subject), self.next_store]
+            self._change_store(step)
         else:
             site = self.sites.setdefault(step.subject, SiteState(Role.UNFINISHED))
             self._change_role(step, site)
             self._change_machine(step, site)
+            self._change_settings(step, site)
+            self.troubles |= dict.fromkeys(step.values("lose"), Trouble.AWAY)
         for name in self.having(Role.CANDIDATE, Role.UNFINISHED):
             self.sites[name].outdated |= self.leader_lives
 
@@ -164,13 +229,58 @@ class Situation:
     def next_store(self) -> str:
         return f"S{int(self.stores[-1][1:]) + 1}"
 
+    def _change_store(self, step: Step) -> None:
+        name = step.subject
+        self.troubles.pop(name, None)
+        match step.verb:
+            case "lose_store":
+                self.troubles[name] = Trouble.AWAY
+            case "fill_store":
+                self.troubles[name] = Trouble.FULL
+            case "litter_store" if step.has("unreadable"):
+                self.troubles[name] = Trouble.UNREADABLE_FILE
+            case "image_store":
+                self.imaged_stores.add(name)
+            case "empty_store" | "roll_back_store":
+                self.imaged_stores.discard(name)
+            case "replace_store":
+                new = self.next_store
+                self.stores = [*(each for each in self.stores if each != name), new]
+                if name in self.ssh_servers:
+                    self.ssh_servers = self.ssh_servers - {name} | {new}
+                self._leave_behind(closed=[new])
+
+    def _change_settings(self, step: Step, site: SiteState) -> None:
+        match step.verb:
+            case "rotate_keys":
+                self._leave_behind(closed=self.stores)
+            case "change_master_key":
+                self._leave_behind(closed=[])
+            case "image":
+                site.image_has_old_settings = False
+            case "take_over":
+                site.has_old_settings = False
+                site.closed_stores = set()
+
+    def _leave_behind(self, closed: list[str]) -> None:
+        """Notes a change that the images, and the sites that the person does not maintain, do not get."""
+        for name, site in self.sites.items():
+            site.image_has_old_settings = True
+            if name not in self.maintained:
+                site.has_old_settings = True
+                site.closed_stores.update(closed)
+
     def _change_role(self, step: Step, site: SiteState) -> None:
         match step.verb:
             case "begin":
                 self.limited = not step.has("forever")
                 self.released = step.has("released")
                 self.has_archive = step.has("archive")
-                self.has_sftp = step.has("sftp") and not self.released
+                self.is_recommended = not (self.released or step.has("buckets") or step.has("sftp"))
+                if self.is_recommended:
+                    self.ssh_servers = {"S1", "S2"}
+                elif step.has("sftp") and not self.released:
+                    self.ssh_servers = {"S3"}
                 self._make_production(step.subject)
             case "recover":
                 site.role = Role.CANDIDATE
@@ -195,6 +305,11 @@ class Situation:
                 site.destroyed = step.verb == "destroy"
             case "image" | "roll_back":
                 site.has_image = step.verb == "image"
+            case "recover" if former := self.sites.get(step.value("reuse")):
+                former.running = False
+                former.destroyed = True
+            case "move_by_dump":
+                self.has_moved = True
             case "finish_files":
                 site.lacks_files = False
             case "connect_desk":

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from tests.project.invariants.deliberate_faults import Fault
 from tests.support import ROOT
 from tests.support.key_derivation import RUN_FOLDER
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, binaries, folder
@@ -46,13 +47,14 @@ _DROP_TEMPLATE = "ALTER DATABASE template1 IS_TEMPLATE false\nDROP DATABASE temp
 
 
 class Software:
-    """``commit`` names the build under test; without it, that is the working tree."""
+    """``commit`` names the build under test; without it, that is the one in ``sources``."""
 
-    def __init__(self, home: Path, servers: ExitStack, commit: str) -> None:
+    def __init__(self, home: Path, servers: ExitStack, commit: str, sources: Path) -> None:
         self.home = home
         self.commit = commit
         self.account = account()
         self.postgres = binaries(18).bin_dir
+        self._sources = sources
         self._servers = servers
         self._lock = threading.Lock()
 
@@ -75,7 +77,7 @@ class Software:
         launcher = self.home / f"python-{commit}"
         with self._lock:
             if not launcher.exists():
-                self._serve(launcher, earlier_build(commit, self.home) if commit else ROOT / "src")
+                self._serve(launcher, earlier_build(commit, self.home) if commit else self._sources)
         return launcher
 
     def _serve(self, launcher: Path, sources: Path) -> None:
@@ -128,8 +130,13 @@ class Software:
 
 
 @contextmanager
-def installed(commit: str = "") -> Iterator[Software]:
+def installed(commit: str = "", fault: Fault | None = None) -> Iterator[Software]:
+    """Provides the build of a commit, or else the working tree, with a deliberate ``fault`` if one is given."""
     with ExitStack() as stack:
         home = folder("tf-life-software-")
         stack.callback(shutil.rmtree, home)
-        yield Software(home, stack, commit)
+        sources = ROOT / "src"
+        if fault:
+            sources = home / "faulty"
+            fault.write_source(sources)
+        yield Software(home, stack, commit, sources)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import tomllib
 
 from tests.support.waiting import Polls, delay_thread
-from tests.system.life import checks, recovery
-from tests.system.life.history import Moment
+from tests.system.life import checks, load, recovery
 from tests.system.life.machine import DISK, copy_folder
+from tests.system.life.steps import Step
 from tests.system.life.world import Site, World
 
 
-def fail_over(world: World, former: Site, site: Site) -> None:
+def fail_over(world: World, former: Site, site: Site, step: Step) -> None:
     """Sets up a standby at a new site, and switches to it when production has lost its power."""
     dsn = tomllib.loads(former.settings.read_text())["system"]["dsn"].replace("127.0.0.1", former.machine.address)
     former.configure("system", site=former.name, dsn=dsn, data_dir=f"{DISK}/data")
@@ -27,6 +27,9 @@ def fail_over(world: World, former: Site, site: Site) -> None:
     site.services = [f"standby --site {site.name}"]
     site.boot()
     _until_ready(site, "failover")
+    if step.value("busy"):
+        checks.until_protected(former)
+        load.strike(world, former, step)
     former.power_off()
     _switch(world, former, site, "failover --yes --accept-loss")
 
@@ -61,4 +64,4 @@ def _switch(world: World, former: Site, site: Site, words: str) -> None:
     site.started += map(site.threefold, servers)
     command = site.threefold(words)
     command.result()
-    recovery.judge(world, site, command, Moment(former.history, len(former.history.points)))
+    recovery.judge(world, site, command, former.latest)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 
 import pytest
 
-from tests.system.life.fixed import EXTRA, IN_EVERY_RUN
+from tests.project.invariants.deliberate_faults import Fault
+from tests.system.life import faults
+from tests.system.life.fixed import LIVES
 from tests.system.life.generator import generate
 from tests.system.life.run import play
 from tests.system.life.software import Software, installed
@@ -28,8 +31,7 @@ def software() -> Iterator[Software]:
 @pytest.mark.parametrize(
     "steps",
     [
-        *(pytest.param(parse(text), id=name) for name, text in IN_EVERY_RUN.items()),
-        *(pytest.param(parse(text), id=name) for name, text in EXTRA.items()),
+        *(pytest.param(parse(text), id=name) for name, text in LIVES.items()),
         *(pytest.param(generate(seed), id=str(seed), marks=pytest.mark.soak) for seed in range(1000, 1020)),
         *(pytest.param(generate(seed, changes=3), id=str(seed), marks=pytest.mark.soak) for seed in range(1020, 1026)),
     ],
@@ -37,3 +39,13 @@ def software() -> Iterator[Software]:
 def test_the_promises_hold_after_every_step(software: Software, steps: list[Step]) -> None:
     outcome = play(steps, software, _MARGIN_S)
     assert not outcome.faults, str(outcome)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", faults.FAULTS, ids=lambda fault: fault.name.replace(" ", "-"))
+def test_a_life_catches_the_deliberate_fault(fault: Fault) -> None:
+    if reason := missing_requirement():
+        pytest.skip(reason)
+    outcome = faults.play_with(fault, _MARGIN_S)
+    assert faults.evidence(fault, outcome), str(outcome)
+    shutil.rmtree(outcome.home)

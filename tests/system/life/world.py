@@ -5,16 +5,11 @@ from __future__ import annotations
 import itertools
 import re
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import boto3
-from botocore.config import Config
-
-from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import HANG_S, Failed, delay_thread
 from tests.system.life.application import Application, Commit
 from tests.system.life.desk import Desk
@@ -22,13 +17,15 @@ from tests.system.life.history import History, Moment
 from tests.system.life.machine import DISK, RESULT, Command, Machine
 from tests.system.life.situation import Situation
 from tests.system.life.software import RELEASED, Software
-from tests.system.life.steps import SFTP_STORE, Step
+from tests.system.life.steps import Step
+from tests.system.life.stores import Bucket, SshServer, Store
 
 MAX_WAIT_S = 5
 UP = f"up {DISK}/dr"
-_DESK_NUMBER = 254  # the last address of the network; sites count up from 2
-_PREFIX = "t/shop/"
-_PASSPHRASE = "the passphrase of the test of a whole life"
+SPARE = "spare"  # the machine on which the checks recover
+_FIRST_STORE_NUMBER = 200  # in the addresses of the network; sites count up from 2
+_DESK_NUMBER = 254
+PASSPHRASE = "the passphrase of the test of a whole life"
 
 
 @dataclass(frozen=True)
@@ -39,110 +36,21 @@ class Fault:
     text: str
 
 
-class Stores:
-    """Storage servers on a machine that no disaster reaches."""
-
-    def __init__(self, machine: Machine) -> None:
-        self.machine = machine
-        self._servers: dict[str, Command] = {}
-        self.valid_keys = ["life"]  # a server accepts those that are valid at its start
-        self.sftp: dict[str, SftpServer] = {}
-        self._closing = ExitStack()
-
-    def add_sftp(self) -> None:
-        """Makes one store an OpenSSH server in the stores' network."""
-        server = openssh(host=self.machine.address, port=22, folder=self.machine.disk / SFTP_STORE)
-        with self.machine.network():
-            self.sftp[SFTP_STORE] = self._closing.enter_context(server)
-        self.stop(SFTP_STORE)
-
-    def access(self, name: str) -> tuple[str, str, str]:
-        """Returns the value of --store, and those of the variables for the key and the secret."""
-        if server := self.sftp.get(name):
-            return f"{server.url}/t?host_key={server.host_key.split()[1]}", server.key_file.read_text(), ""
-        return f"s3://shop-dr/t?endpoint=http://{self.address(name)}&allow_http=true", self.key, self.secret
-
-    def close(self) -> None:
-        self._closing.close()
-        self.machine.power_off()
-
-    @property
-    def key(self) -> str:
-        return self.valid_keys[-1]
-
-    @property
-    def secret(self) -> str:
-        return _secret_of(self.key)
-
-    def address(self, name: str) -> str:
-        return f"{self.machine.address}:{9000 + int(name[1:])}"
-
-    def start(self, name: str, options: str = "", module: str = "threefold") -> None:
-        if name in self.sftp:
-            with self.machine.network():
-                self.sftp[name].start()
-            return
-        credentials = self.machine.disk / f"{name}.keys"
-        credentials.touch(0o600)
-        credentials.write_text("".join(f"{key} {_secret_of(key)}\n" for key in self.valid_keys))
-        words = f"storage serve --data {name} --listen {self.address(name)} --bucket shop-dr --allow-http"
-        self._servers[name] = server = self.machine.threefold(f"{words} --credentials {name}.keys {options}", module)
-        if not server.prints(RESULT):
-            raise server.failure()
-
-    def stop(self, name: str) -> None:
-        if name in self.sftp:
-            self.sftp[name].stop()
-            return
-        self._servers[name].process.terminate()
-        self._servers[name].code()
-
-    def keys(self, name: str) -> set[str]:
-        """Lists the keys of a store's objects, without the system's prefix."""
-        if name in self.sftp:
-            root = self.machine.disk / name / _PREFIX
-            files = (str(each.relative_to(root)) for each in root.rglob("*") if each.is_file())
-            return {each for each in files if not each.startswith(".")}
-        with self._client(name) as client:
-            pages = client.get_paginator("list_objects_v2").paginate(Bucket="shop-dr")
-            return {each["Key"].removeprefix(_PREFIX) for page in pages for each in page.get("Contents", ())}
-
-    def delete(self, name: str, keys: list[str]) -> None:
-        if name in self.sftp:
-            for key in keys:
-                (self.machine.disk / name / _PREFIX / key).unlink(missing_ok=True)
-            return
-        with self._client(name) as client:
-            for key in keys:
-                client.delete_object(Bucket="shop-dr", Key=_PREFIX + key)
-
-    @contextmanager
-    def _client(self, name: str) -> Iterator[Any]:
-        """Opens a client that connects from the calling thread, which alone is in the stores' network."""
-        session = boto3.Session(self.key, self.secret, region_name="us-east-1")
-        client = session.client("s3", endpoint_url=f"http://{self.address(name)}", config=Config(proxies={}))
-        with self.machine.network(), closing(client):
-            yield client
-
-
-def _secret_of(key: str) -> str:
-    return f"secret-of-{key}-0123456789"
-
-
 class Site:
     """A machine with the application. At a boot, it starts PostgreSQL, unless an agent does, and its ``services``."""
 
-    def __init__(self, machine: Machine, database: str) -> None:
-        self.machine = machine
-        self.name = machine.name
-        self.threefold = machine.threefold
-        self.application = Application(machine, database)
-        self.settings = machine.disk / "dr/threefold.toml"
+    def __init__(self, name: str, application: Application) -> None:
+        self.name = name
+        self.application = application
+        self.machine = application.machine
+        self.threefold = self.machine.threefold
+        self.settings = self.machine.disk / "dr/threefold.toml"
         self.services = [UP]
         self.started: list[Command] = []
         self.recovery = ""  # the command that has recovered it
         self.image: History | None = None
         self.protected = False  # `status` has said so, and nothing has failed since
+        self.sends_bundles = False  # its last `status` has said so
         self.informed = False  # it is replaced, and has had the time to read that
         self.unstored: list[Commit] = []  # the stores cannot have these
         self.forbidden: list[Commit] = []  # these must never return
@@ -150,6 +58,10 @@ class Site:
     @property
     def history(self) -> History:
         return self.application.history
+
+    @property
+    def latest(self) -> Moment:
+        return Moment(self.history, len(self.history.points))
 
     @property
     def has_agent(self) -> bool:
@@ -170,7 +82,7 @@ class Site:
         self.start_up()
 
     def stop_up(self) -> None:
-        self.protected = False
+        self.protected = self.sends_bundles = False
         self.threefold(f"down {DISK}/dr").result()
 
     def start_up(self) -> None:
@@ -179,14 +91,16 @@ class Site:
             raise self.started[0].failure()
 
     def power_off(self) -> None:
-        self.protected = False
+        self.protected = self.sends_bundles = False
         self.application.disconnect()
         self.machine.power_off()
 
     def status(self) -> dict[str, Any]:
         command = self.threefold("status")
         command.code()
-        return command.last("result") or command.last("error")
+        status = command.last("result") or command.last("error")
+        self.sends_bundles = bool((status.get("leader") or {}).get("bundled"))
+        return status
 
     def until_status(self, what: str, holds: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
         """Asks less often as time passes, because `status` takes a third of a second of processor time."""
@@ -228,13 +142,18 @@ class World:
         self.undecided = False  # the stores may have two histories between which no person has chosen
         self.known_findings: set[str] = set()  # the ids of the reasons in `status` before the present change
         self.lacks_packs = False  # all stores have lost packs of moments that no prune has deleted yet
+        self.unjudged: set[int] = set()  # the commits under load that were promised nothing
+        self.key_files: dict[str, str] = {}  # their text after the last change of the master key, by path
         self.longest_wait_s = 0.0
+        self.steps_with_bundles = 0
+        self.commits_in_disasters = 0
         self.recoveries = 0
         (home / "logs").mkdir()
-        self.stores = Stores(Machine("stores", home, software, 1))
+        self.switch = Machine("switch", home, software, 1)
+        self.stores: dict[str, Store] = {}  # also those that were replaced
         self.desk: Desk | None = None
         if any(step.verb == "connect_desk" for step in steps):
-            self.desk = Desk(Machine("desk", home, software, _DESK_NUMBER, self.stores.machine))
+            self.desk = Desk(Machine("desk", home, software, _DESK_NUMBER, self.switch))
 
     @property
     def production(self) -> Site:
@@ -242,23 +161,42 @@ class World:
 
     @property
     def latest(self) -> Moment:
-        return Moment(self.production.history, len(self.production.history.points))
+        return self.production.latest
+
+    @property
+    def members(self) -> list[Store]:
+        return [self.stores[name] for name in self.situation.stores]
+
+    def add_store(self, name: str) -> Store:
+        """Starts a new store, of the kind that the situation has for it."""
+        situation = self.situation
+        machine = self._new_machine(name, _FIRST_STORE_NUMBER + len(self.stores))
+        is_server = name in situation.ssh_servers
+        self.stores[name] = SshServer(machine) if is_server else Bucket(machine, charges=situation.is_recommended)
+        self.stores[name].start()
+        return self.stores[name]
 
     def site(self, name: str) -> Site:
         """Returns a site. A new one has an empty disk, and is off."""
         if name not in self.sites:
-            machine = Machine(name, self.home, self.software, len(self.sites) + 2, self.stores.machine)
-            if self.situation.released:
-                machine.commit = RELEASED
-            self.sites[name] = Site(machine, self.database)
+            self.add_site(name, self._new_machine(name, len(self.sites) + 2))
         return self.sites[name]
+
+    def add_site(self, name: str, machine: Machine) -> None:
+        self.sites[name] = Site(name, Application(machine, self.database, self.unjudged))
+
+    def _new_machine(self, name: str, number: int) -> Machine:
+        machine = Machine(name, self.home, self.software, number, self.switch)
+        if self.situation.released:
+            machine.commit = RELEASED
+        return machine
 
     def init(self, site: Site, options: str) -> None:
         """Runs `threefold init` with the stores and the passphrase of the recovery sheet."""
-        variables = {"THREEFOLD_PASSPHRASE": _PASSPHRASE}
-        for number, name in enumerate(self.situation.stores, 1):
-            url, key, secret = self.stores.access(name)
-            options += f" --store {url}"
+        variables = {"THREEFOLD_PASSPHRASE": PASSPHRASE}
+        for number, store in enumerate(self.members, 1):
+            key, secret = store.credentials
+            options += f" --store {store.option}"
             variables |= {f"S{number}_KEY": key, f"S{number}_SECRET": secret}
         site.threefold(f"init {DISK}/dr {options}", **variables).result()
 
@@ -275,4 +213,6 @@ class World:
             site.power_off()
         if self.desk:
             self.desk.close()
-        self.stores.close()
+        for store in self.stores.values():
+            store.close(keep_data=bool(self.faults))
+        self.switch.power_off()

@@ -5,18 +5,19 @@ from __future__ import annotations
 import shutil
 
 from tests.support.waiting import Failed, Polls
-from tests.system.life import checks, findings
+from tests.system.life import checks, findings, settings
 from tests.system.life.application import LARGE
-from tests.system.life.steps import SFTP_STORE
-from tests.system.life.world import Site, World
+from tests.system.life.steps import STRAY_FILE
+from tests.system.life.stores import Bucket, SshServer
+from tests.system.life.world import PASSPHRASE, Site, World
 
 
 def lose_packs(world: World, site: Site) -> None:
     """A lifecycle rule deletes the packs on all stores. After a scrub, production stores their content again."""
     checks.save(world, site, f"{LARGE}scan")
     checks.until_protected(site)
-    for name in world.situation.stores:
-        world.stores.delete(name, [key for key in world.stores.keys(name) if "packs/" in key])
+    for store in world.members:
+        store.delete([key for key in store.objects() if "packs/" in key])
     world.expire_moments()
     world.lacks_packs = True
     scrub = site.threefold("store scrub")
@@ -34,13 +35,12 @@ def lose_segments(world: World, site: Site) -> None:
     site.protected = False
     site.application.sql("SELECT pg_logical_emit_message(true, 'test', repeat('x', 17000000))")
     checks.until_protected(site)
-    names = world.situation.stores
     for _ in Polls("same segments on all stores", every=1):
-        found = [{key for key in world.stores.keys(name) if key.startswith("wal/")} for name in names]
+        found = [{key for key in store.objects() if _is_under(key, "wal/")} for store in world.members]
         if found[0] and all(each == found[0] for each in found):
             break
-    for name in names:
-        world.stores.delete(name, [max(found[0])])
+    for store in world.members:
+        store.delete([max(found[0])])
     world.expire_moments()
     world.lacks_packs = True
     site.threefold("store scrub").code()
@@ -50,17 +50,14 @@ def lose_segments(world: World, site: Site) -> None:
 
 
 def rotate_keys(world: World, site: Site) -> None:
-    """Gives the stores a second access key, writes it to all disks and images, and revokes the first."""
-    stores = world.stores
-    old, old_secret = stores.key, stores.secret
+    """Gives each store a second access key, writes it into the settings' files, and revokes the first."""
     leader = site.status()["leader"]["pid"]
-    stores.valid_keys.append(f"{old}-new")
+    for store in world.members:
+        store.valid_keys.append(f"{store.valid_keys[-1]}-new")
     _restart_stores(world)
-    replacements = {old: stores.key, old_secret: stores.secret}
-    for path in world.home.glob("*/dr/secrets/*"):
-        if new := replacements.get(path.read_text().strip()):
-            path.write_text(new)
-    stores.valid_keys.remove(old)
+    settings.spread(world)
+    for store in world.members:
+        del store.valid_keys[0]
     _restart_stores(world)
     checks.save(world, site)
     findings.until_ended(world, site, "store*")
@@ -68,18 +65,30 @@ def rotate_keys(world: World, site: Site) -> None:
         world.fault("change", "the new keys have needed a restart of the DRaaS server")
 
 
+def change_master_key(world: World, site: Site) -> None:
+    """Follows docs/howto/keep-the-key.md."""
+    for words in ("keys rotate --key", "keys rotate --activate"):
+        site.threefold(words, THREEFOLD_PASSPHRASE=PASSPHRASE).result()
+    world.key_files = {f"keys/{path.name}": path.read_text() for path in site.settings.parent.glob("keys/*.key")}
+    settings.spread(world)
+    site.restart_up()
+    checks.until_protected(site)
+    for words in ("snapshot", "keys verify"):
+        site.threefold(words).result()
+
+
 def overwrite(world: World, site: Site) -> None:
-    """One store stops refusing a second create, until its provider corrects that."""
-    name = world.situation.stores[0]
-    world.stores.stop(name)
-    world.stores.start(name, module="tests.system.life.overwriting_store")
+    """A bucket stops refusing a second create, until its provider corrects that."""
+    bucket = next(each for each in world.members if isinstance(each, Bucket))
+    bucket.stop()
+    bucket.start(module="tests.system.life.overwriting_store")
     site.protected = False
     checks.save(world, site)  # an idle leader tests the stores only once an hour
-    findings.until_reported(site, f"store-create-once/{name}")
-    world.stores.stop(name)
-    world.stores.start(name)
+    findings.until_reported(site, f"store-create-once/{bucket.name}")
+    bucket.stop()
+    bucket.start()
     site.threefold("check").result()
-    findings.until_ended(world, site, f"store-create-once/{name}")
+    findings.until_ended(world, site, f"store-create-once/{bucket.name}")
 
 
 def fill_stores(world: World, site: Site) -> None:
@@ -87,8 +96,11 @@ def fill_stores(world: World, site: Site) -> None:
     for _ in range(2):
         site.threefold("snapshot").result()
     before = _snapshots(world)
-    reserve = shutil.disk_usage(world.home).free * 3 // 2  # more than is free, but a prune has its part of it
-    _restart_stores(world, f"--min-free {reserve}")
+    site.protected = False
+    for bucket in world.members:
+        reserve = shutil.disk_usage(bucket.disk).free * 3 // 2  # more than is free, but a prune has its part of it
+        bucket.stop()
+        bucket.start(f"--min-free {reserve}")
     if world.situation.limited:
         checks.save(world, site)
     findings.until_reported(site, "store-room/*")
@@ -102,30 +114,34 @@ def fill_stores(world: World, site: Site) -> None:
 
 
 def unmount_disk(world: World, site: Site) -> None:
-    """The SFTP server boots without its disk. Nothing writes into the empty folder, and then the disk is mounted."""
-    folder = world.stores.machine.disk / SFTP_STORE
-    world.stores.stop(SFTP_STORE)
-    disk = folder.rename(folder.with_suffix(".unmounted"))
-    folder.mkdir()
-    world.stores.start(SFTP_STORE)
+    """An SSH server boots without its disk. Nothing writes into the empty folder, and then the disk is mounted."""
+    server = next(each for each in world.members if isinstance(each, SshServer))
+    server.stop()
+    (folder,) = server.data.iterdir()
+    unmounted = folder.rename(server.disk / "unmounted")
+    server.start()
     checks.save(world, site)
     site.restart_up()
     site.threefold("snapshot").result()
     site.threefold("store scrub").code()
     site.until_status("report of the missing marker", lambda status: "marker" in str(status.get("reasons")))
-    if any(folder.iterdir()):
-        raise Failed(f"{SFTP_STORE} has taken writes without its disk")
-    disk.replace(folder)
+    if any(server.data.iterdir()):
+        raise Failed(f"{server.name} has taken writes without its disk")
+    unmounted.rename(folder)
     checks.save(world, site)
     findings.until_ended(world, site, "store*")
 
 
 def _snapshots(world: World) -> set[str]:
-    return {key for name in world.situation.stores for key in world.stores.keys(name) if key.startswith("snapshots/")}
+    return {key for store in world.members for key in store.objects() if _is_under(key, "snapshots/")}
 
 
-def _restart_stores(world: World, options: str = "") -> None:
+def _is_under(key: str, prefix: str) -> bool:
+    return key.startswith(prefix) and STRAY_FILE not in key
+
+
+def _restart_stores(world: World) -> None:
     world.production.protected = False
-    for name in world.situation.stores:
-        world.stores.stop(name)
-        world.stores.start(name, options)
+    for store in world.members:
+        store.stop()
+        store.start()

@@ -37,8 +37,8 @@ def break_alerts(world: World, site: Site) -> None:
 def jump_clock(world: World, site: Site) -> None:
     """Threefold's clock is a year ahead for a while. A prune deletes nothing then, and no job stays due in a year."""
     site.threefold("snapshot").result()
-    settings, store = site.settings.read_text(), world.situation.stores[0]
-    snapshots = {key for key in world.stores.keys(store) if key.startswith("snapshots/")}
+    settings, store = site.settings.read_text(), world.members[0]
+    snapshots = {key for key in store.objects() if key.startswith("snapshots/")}
     site.configure("retention", pitr="7d")
     site.protected = False
     site.machine.set_clock(ahead=timedelta(days=365))
@@ -53,7 +53,7 @@ def jump_clock(world: World, site: Site) -> None:
         site.threefold("prune").code()
     site.machine.set_clock(ahead=timedelta())
     site.settings.write_text(settings)
-    if deleted := snapshots - world.stores.keys(store):
+    if deleted := snapshots - store.objects():
         world.fault("change", f"a prune with a wrong clock has deleted {deleted}")
     for _ in Polls("snapshot that is due within two days", every=1):
         if _next_snapshot(site) < datetime.now(UTC) + timedelta(days=2):
@@ -73,9 +73,9 @@ def move_by_dump(world: World, site: Site) -> None:
     site.application.disconnect()
     site.threefold("upgrade begin").result()
     site.protected = False
+    machine.shell(f"pg_dumpall {login} --no-comments | grep -vx 'CREATE ROLE {SUPERUSER};' >tmp/dump.sql")
+    machine.stop_postgres()
     machine.shell(f"""
-        pg_dumpall {login} --no-comments | grep -vx 'CREATE ROLE {SUPERUSER};' >tmp/dump.sql
-        {as_postgres} pg_ctl -D data stop
         mv data tmp/former
         install -d -o {account.uid} -g {account.gid} data
         echo "$PGPASSWORD" >tmp/password
