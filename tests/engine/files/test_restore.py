@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import pwd
 import random
 import shutil
 import subprocess
@@ -86,10 +87,11 @@ async def test_the_name_of_an_owner_counts_before_its_number(tmp_path: Path, mon
     assert done.notes()[0] == "this machine has no group no-such-group: the stored numbers are used"
 
 
-@pytest.mark.parametrize(("user", "mode"), [(b"root", 0o4750), (b"", 0o750)])
+@pytest.mark.parametrize(("has_name", "mode"), [(True, 0o4750), (False, 0o750)])
 async def test_a_setuid_bit_needs_only_the_users_name_and_is_never_lost_silently(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: bytes, mode: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_name: bool, mode: int
 ) -> None:
+    user = os.fsencode(pwd.getpwuid(os.geteuid()).pw_name) if has_name else b""
     monkeypatch.setattr(os, "fchown", lambda *_: None)
     done = await _restore(await _stored({b"": b"1"}, user=user, mode=0o4750), tmp_path / "t")
     assert (tmp_path / "t").stat().st_mode & 0o7777 == mode
