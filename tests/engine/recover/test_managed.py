@@ -150,9 +150,12 @@ async def test_a_database_of_the_operator_starts_outside_its_pods(target: Immedi
         with (data / CONF).open("a") as conf:
             conf.write(INCLUDES)
         (data / AUTO_CONF).chmod(0o400)
+        (data / "read-only").write_text("only root can restore this with its mode")
+        (data / "read-only").chmod(0o444)
         await snapshot(primary, stores)
         async with recover_server(stores, await read_file_log(primary), target, production=True) as (done, sql):
             assert done.manager is Tool.CLOUDNATIVEPG
+            assert (done.into / "read-only").stat().st_mode & 0o600 == 0o600
             await sql("INSERT INTO customer (name) VALUES ('a commit returns')")
             assert of_file(done.into / AUTO_CONF) == {}
             assert await sql("SHOW archive_mode") == [("off",)]

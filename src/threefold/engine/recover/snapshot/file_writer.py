@@ -126,7 +126,10 @@ class _Writer:
 
 
 def create_files(files: Sequence[tuple[File, Path]]) -> None:
-    """Create the files with their final size and mode, so that chunks can be written in any order."""
+    """Create the files with their final size and mode, so that chunks can be written in any order.
+
+    The owner may always write: only root could fill a read-only file, such as CloudNativePG's postgresql.auto.conf.
+    """
     for file, path in files:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
@@ -134,7 +137,7 @@ def create_files(files: Sequence[tuple[File, Path]]) -> None:
             os.ftruncate(descriptor, file.size)
             if file.size > CHUNK_BYTES:
                 allocate(descriptor, file.size)
-            os.fchmod(descriptor, file.mode)
+            os.fchmod(descriptor, file.mode | 0o600)
         finally:
             os.close(descriptor)
 
