@@ -89,7 +89,7 @@ RUN mkdir /etc/postgresql-common && echo 'create_main_cluster = false' > /etc/po
     && echo 'redmine redmine/instances/default/dbconfig-install boolean false' | debconf-set-selections \\
     && apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \\
         -o Dpkg::Options::=--force-confold -o Dpkg::Options::=--force-unsafe-io \\
-        postgresql-15 python3-venv redmine-pgsql redmine ruby-webrick && : > /etc/apt/sources.list
+        openssh-client postgresql-15 python3-venv redmine-pgsql redmine ruby-webrick && : > /etc/apt/sources.list
 """
 _SYSTEMD = f"""\
 FROM {BASE}
@@ -105,6 +105,10 @@ STOPSIGNAL SIGRTMIN+3
 CMD ["/lib/systemd/systemd"]
 """
 _WITH_SSH = _BARE.replace(" procps ", " openssh-server procps ")
+_WITH_FIREWALL = f"""\
+FROM {IMAGE}-systemd
+RUN apt-get update && apt-get install -y --no-install-recommends openssh-server ufw
+"""
 
 
 @cache
@@ -176,6 +180,13 @@ def bare_machine_image() -> str:
 def ssh_machine_image() -> str:
     """Like `bare_machine_image`, but with OpenSSH, as a provider rents it out."""
     return _build_layer("ssh", _WITH_SSH)
+
+
+@cache
+def firewall_machine_image() -> str:
+    """A Debian host with OpenSSH and ufw, which is not enabled yet."""
+    systemd_image()
+    return _build_layer("firewall", _WITH_FIREWALL)
 
 
 @cache
@@ -262,6 +273,7 @@ if __name__ == "__main__":  # builds them before the tests, so that no test's du
             alpine_image,
             bare_machine_image,
             ssh_machine_image,
+            firewall_machine_image,
             old_machine_image,
             redmine_machine_image,
         ):
