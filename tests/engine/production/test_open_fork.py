@@ -5,12 +5,18 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime
 
+import pytest
+
 from tests.support.storage.memory import MemoryStore
+from tests.support.virtual_time import use_virtual_time
+from tests.support.waiting import delay
 from threefold.engine.production.open_fork import LAPSES_AFTER, OpenFork
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import Cause, Succession
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.errors import Unavailable
+from threefold.storage.stores.store import Unknown
 
 NOW = datetime(2026, 11, 22, tzinfo=UTC)
 FORK = OpenFork(part=1, lsn=500, parted_at=NOW, host="office", copy="a", seen_at=NOW)
@@ -47,3 +53,28 @@ async def test_a_copy_withdraws_only_its_own_note_and_a_decision_covers_all_pres
     assert await open_after_note("d", 901) == "d"
     assert await open_after_note("b", 500) == "d"
     assert not await stored.note(replace(FORK, copy="e", lsn=950)), "it has to try again"
+
+
+async def test_a_slow_store_is_awaited_and_a_silent_one_is_not_one_without_a_fork(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    use_virtual_time(monkeypatch)
+    clock, stores = SystemClock(), {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
+    stored = StoredFork(stores, Keyring(bytes(32)), clock)
+    await stored.note(fork := replace(FORK, seen_at=clock.now()))
+    stores["S1"].objects.clear()
+    read = stores["S2"].read
+
+    async def slowly(key: str, **part: int) -> object:
+        await delay(5)
+        return await read(key, **part)
+
+    async def no_answer(*_: object, **__: object) -> Unknown:
+        return Unknown("timed out")
+
+    monkeypatch.setattr(stores["S2"], "read", slowly)
+    monkeypatch.setattr(stores["S3"], "read", no_answer)
+    assert await stored.read_open() == fork
+    monkeypatch.setattr(stores["S2"], "read", no_answer)
+    with pytest.raises(Unavailable):
+        await stored.read_open()

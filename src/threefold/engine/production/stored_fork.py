@@ -17,11 +17,17 @@ from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.json_value import json_value
 from threefold.storage.quorum.constants import QUORUM
-from threefold.storage.stores.beacons import read_beacon, write_beacon
-from threefold.storage.stores.store import ObjectStore
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.requests import Answers, FanOut, Pause, Procedure, Read
+from threefold.storage.quorum.slot_view import GRACE_S
+from threefold.storage.stores.beacons import decode_copies, write_beacon
+from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable
 
 KEY: Final = "beacons/fork"
 _FORMAT: Final = DocumentFormat("fork")
+_TIMEOUT_S: Final = 30.0
+_ATTEMPTS: Final = 4
+_RETRY_PAUSE_S: Final = 0.2
 
 
 class StoredFork:
@@ -33,7 +39,10 @@ class StoredFork:
         self._clock = clock
 
     async def read_open(self) -> OpenFork | None:
-        """Return the fork that needs a person, or None. A succession that cannot be read decides nothing."""
+        """Return the fork that needs a person, or None if there is none. Raises Unavailable if that is unknown.
+
+        A succession that cannot be read decides nothing.
+        """
         return await self._if_open(await self._read())
 
     async def note(self, fork: OpenFork) -> bool:
@@ -81,8 +90,9 @@ class StoredFork:
         return fork if fork.is_open(chain, now) else None
 
     async def _read(self) -> OpenFork | None:
-        """Return the newest note of the stores that answer in time."""
-        copies = await read_beacon(self._stores, KEY, lambda body: _FORMAT.open(body, KEY, self._keyring, _fork_from))
+        """Return the newest note, or None if there is none. Raises Unavailable if that is unknown."""
+        answers = await Driver(self._stores, self._clock).run(_ask(tuple(self._stores)), timeout_s=_TIMEOUT_S)
+        copies = decode_copies(answers, lambda body: _FORMAT.open(body, KEY, self._keyring, _fork_from))
         return copies.newest(lambda each: (each.number, each.decided, each.withdrawn))
 
     async def _write(self, fork: OpenFork) -> None:
@@ -91,6 +101,21 @@ class StoredFork:
         answers = await write_beacon(self._stores, KEY, body)
         if sum(answer is None for answer in answers.values()) < QUORUM:
             raise Unavailable("too few stores answer", hint="threefold store status")
+
+
+def _ask(stores: tuple[str, ...]) -> Procedure[dict[str, object]]:
+    """Read the note until two stores have answered, or the only one. Raises Unavailable (invariant 7)."""
+
+    def is_decided(answers: Answers) -> bool:
+        known = [each for each in answers.values() if isinstance(each, Unreadable) or not isinstance(each, Unknown)]
+        return len(known) >= min(QUORUM, len(stores))
+
+    for _ in range(_ATTEMPTS):
+        answers: Answers = yield FanOut(tuple(Read(store, KEY) for store in stores), is_decided, GRACE_S)
+        if is_decided(answers):
+            return {stores[place]: answer for place, answer in answers.items()}
+        yield Pause(_RETRY_PAUSE_S)
+    raise Unavailable("too few stores answer to tell whether the log has an open fork", hint="threefold store status")
 
 
 def _fork_from(record: dict[str, Any]) -> OpenFork:

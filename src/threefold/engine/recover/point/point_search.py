@@ -101,11 +101,17 @@ class PointSearch:
         self.target = Immediate()
         return pinned
 
-    async def _choose(self, log: OpenLog, snapshot: str | None, fork: OpenFork | None) -> tuple[Plan, OpenLog]:
+    async def _choose(
+        self, log: OpenLog, snapshot: str | None, fork: OpenFork | Unavailable | None
+    ) -> tuple[Plan, OpenLog]:
         """Choose the history, the part and the snapshot, beginning at the newest part, ``log``.
 
-        Raises UndecidedHistories if a person has to choose the history.
+        Raises UndecidedHistories if a person has to choose the history, and Unavailable if that is unknown.
         """
+        if isinstance(fork, Unavailable):
+            if snapshot is None:
+                raise fork
+            fork = None  # a named snapshot has one history
         stored = StoredHistories(self.vault, log.extent)
         history = None
         snapshots = self.snapshots
@@ -132,9 +138,12 @@ class PointSearch:
         plan = choose(snapshots, log.extent, self.target, snapshot=snapshot)
         return replace(plan, history=history), log
 
-    async def _open_fork(self) -> OpenFork | None:
-        """Read the open fork, if this search asks between histories."""
-        return await read_open_fork(self.vault) if self.wanted else None
+    async def _open_fork(self) -> OpenFork | Unavailable | None:
+        """Read the open fork, if this search asks between histories. An error is returned, as the log's says more."""
+        try:
+            return await read_open_fork(self.vault) if self.wanted else None
+        except Unavailable as error:
+            return error
 
     def _end_at(self, fork: OpenFork) -> None:
         """Move a later target back to the fork, and say what the recovery then lacks."""

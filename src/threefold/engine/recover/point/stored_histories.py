@@ -168,7 +168,7 @@ class StoredHistories:
 
 
 async def read_open_fork(vault: Vault) -> OpenFork | None:
-    """Return the fork at which a copy may be the real production, or None."""
+    """Return the fork at which a copy may be the real production, or None. Raises Unavailable."""
     return await StoredFork(vault.stores, vault.keyring, vault.clock).read_open()
 
 
