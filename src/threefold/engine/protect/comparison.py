@@ -136,13 +136,13 @@ class Comparison:
         timeline = timeline_of(found.timeline)
         stored = await self._stored_history(found.timeline) if timeline > 1 else None
         self.log_server = server_of(stored)
-        protected = systems_of(self._log.format.log, found.earlier)[-1]
-        if identity.system_id != protected:
+        systems = systems_of(self._log.format.log, found.earlier)
+        if identity.system_id != systems[-1]:
             return await part_for_successor(
                 self._stores,
                 self._keyring,
                 part=part_of(found.timeline),
-                protected=protected,
+                systems=systems,
                 primary=identity.system_id,
             )
         content = await self._link.timeline_history(identity.timeline)

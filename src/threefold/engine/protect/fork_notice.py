@@ -104,6 +104,9 @@ class ForkNotice:
             self._is_known = True
             return
         extent = await read_extent(deps.stores, deps.keyring, deps.clock, hurried=True)
+        if extent.system_identifier != identity.system_id:  # a copy from before an upgrade
+            self._is_known = True
+            return
         line = line_of(extent.part, identity.timeline)
         oldest = max(extent.start, slot.restart - slot.restart % extent.segment_size)
         for span in extent.found.spans[1:]:

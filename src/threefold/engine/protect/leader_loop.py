@@ -12,7 +12,8 @@ from contextlib import nullcontext, suppress
 from typing import Final
 
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
-from threefold.engine.production.standing import Role
+from threefold.engine.health.beacon import SILENCE_S
+from threefold.engine.production.standing import LogHead, Role
 from threefold.engine.protect.admission import Admission, Barred
 from threefold.engine.protect.candidacy import Candidate, Leadership
 from threefold.engine.protect.comparison import Comparison
@@ -24,10 +25,11 @@ from threefold.engine.protect.epoch_leader import Leader
 from threefold.engine.protect.fenced_wait import BarredBeacon, wait_for_catch_up
 from threefold.engine.protect.fork_notice import ForkNotice
 from threefold.engine.protect.log_init import Log, NewLog, open_or_create_log
+from threefold.engine.protect.other_system import FormerSystem
 from threefold.engine.protect.part_report import report_new_part
 from threefold.engine.protect.part_snapshot import PartSnapshot
 from threefold.engine.protect.primary_connector import PrimaryConnector
-from threefold.engine.protect.production_gate import NotProduction, ProductionGate
+from threefold.engine.protect.production_gate import ComparedLog, NotProduction, ProductionGate
 from threefold.engine.protect.spool_manager import SpoolManager
 from threefold.engine.protect.store_replacement import change_membership
 from threefold.engine.protect.stream import Stream
@@ -206,8 +208,27 @@ class LeaderLoop:
             log = await self._log(link)
             self._log_id = log.format.log
             candidate = self._candidate(log, link)
-            new_part = await candidate.compare_with_log() if compare else None
-            return log, candidate, new_part is not None
+            try:
+                new_part = await candidate.compare_with_log() if compare else None
+            except FormerSystem as error:
+                refusal = error
+            else:
+                return log, candidate, new_part is not None
+        await self._judge_former_system(link, log)
+        raise refusal
+
+    async def _judge_former_system(self, link: ReplicationLink, log: Log) -> None:
+        """Raise NotProduction if a primary from before an upgrade is replaced, or if production lives elsewhere.
+
+        The WAL of two database systems cannot be compared, so only the chain and the beacons decide.
+        """
+        gate, unknown = self._gate, ComparedLog(LogHead(), 0, lacks=False)
+        await gate.judge(link, log, unknown, after_fence=False)
+        if not (gate.standing.needs_person or gate.is_chosen):
+            await self._barred.stop()
+            await self._elect(link, TakeoverTimeouts(SILENCE_S), fenced=False, new_part=True)
+            await gate.judge(link, log, unknown, after_fence=False)
+        gate.require_production()
 
     async def _begin(self, candidate: Candidate, link: ReplicationLink, may_begin_part: bool) -> Leadership:
         """Make sure that the primary has our replication slot, and then let the candidate claim and begin an epoch."""

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from threefold.engine.protect.continuity import NewPart, other_system
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 
 
+class FormerSystem(Refused, kind="Refused"):
+    """The primary is the database system of an earlier part of the log, such as a clone from before an upgrade."""
+
+
 async def part_for_successor(
-    stores: Mapping[str, ObjectStore], keyring: Keyring, *, part: int, protected: int, primary: int
+    stores: Mapping[str, ObjectStore], keyring: Keyring, *, part: int, systems: Sequence[int], primary: int
 ) -> NewPart:
     """Decide that a new part of the log follows ``part``, if an operator has accepted another database system.
 
-    ``primary`` is the system identifier of that system, and ``protected`` the log's. Without the acceptance, raises
-    Unavailable during an upgrade, so that the DRaaS server waits, and Refused at any other time.
+    ``primary`` is the system identifier of that system, and ``systems`` has those of the log's parts. Without the
+    acceptance, raises Unavailable during an upgrade, so that the DRaaS server waits, and Refused at any other time.
     """
     notice = await read_notice(stores, keyring)
     successor = notice.successor
@@ -27,4 +31,5 @@ async def part_for_successor(
         raise Unavailable(
             f"the primary is database system {primary}, which is not accepted yet", hint="threefold upgrade accept"
         )
-    raise other_system(protected, primary)
+    refusal = other_system(systems[-1], primary)
+    raise FormerSystem(refusal.message, hint=refusal.hint) if primary in systems else refusal

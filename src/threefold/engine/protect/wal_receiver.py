@@ -112,7 +112,7 @@ class WalReceiver:
         deps, part, protected = self._deps, part_of(epoch.line), epoch.leadership.system_identifier
         if primary != protected:
             epoch.reason = "the primary is another database than the protected one"  # for the last beacon
-            await part_for_successor(deps.stores, deps.keyring, part=part, protected=protected, primary=primary)
+            await part_for_successor(deps.stores, deps.keyring, part=part, systems=[protected], primary=primary)
             raise NewEpochError
 
     async def _received(self, epoch: Epoch, link: ReplicationLink) -> StreamEnd:
