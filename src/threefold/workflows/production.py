@@ -3,29 +3,38 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from shlex import quote
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts
-from threefold.assembly.bootstrap.guard import guard_files
+from threefold.assembly.bootstrap.components import (
+    Components,
+    active_site_reader,
+    open_parts,
+    open_unchecked,
+    primary_of,
+)
+from threefold.assembly.bootstrap.guard import guard_files, knowledge_in_folder
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.production.judgement import SESSION, Judgement, judge_primary
+from threefold.engine.production.judgement import SESSION, Judgement, find_successor, judge_primary, too_few_stores
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.server_marks import ServerMarks
 from threefold.engine.production.standing import Standing
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
-from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.workflows.deployment_reader import deployment_of
 from threefold.workflows.idle_leader import awake_leader
 
 _TIMEOUT_S: Final = 15.0
+_SUCCESSOR_TIMEOUT_S: Final = 10.0
 
 
 def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Finding:
@@ -55,13 +64,62 @@ def _take_over_command(settings: Settings) -> str:
     return "run once: threefold protect --take-over"
 
 
-async def judge_active_primary(parts: Components) -> Judgement | None:
-    """Judge the primary of the active site. Returns None if it or the stores do not answer in time."""
+async def judge_despite(
+    obstacle: ThreefoldError, parts: Components, primary: PrimaryAddress | None = None
+) -> Judgement | None:
+    """Look for the primary's successor, although the ``obstacle`` keeps this machine from using the stores.
+
+    Every process calls this before it reports such an obstacle: outdated settings or keys, and too few stores, are what
+    an old machine has. The result is None unless the primary is replaced. ``primary`` is by default the last known one.
+    """
+    settings = parts.settings
+    known = knowledge_in_folder(settings)
     with suppress(ThreefoldError, TimeoutError):
-        async with asyncio.timeout(_TIMEOUT_S):
-            if primary := (await active_site_reader(parts)()).primary:
-                return await judge_primary(primary, parts.stores, parts.keyring, parts.clock)
+        async with asyncio.timeout(_SUCCESSOR_TIMEOUT_S):
+            primary = primary or primary_of(settings, known.dsn)
+            if judgement := await find_successor(primary, parts.all_stores, parts.keyring, known.successions):
+                return replace(judgement, obstacle=obstacle)
     return None
+
+
+async def judge_after_failure(obstacle: ThreefoldError, settings: Settings) -> Judgement | None:
+    """Do the same as `judge_despite`, for a process that has no open stores."""
+    with suppress(ThreefoldError):
+        async with open_unchecked(settings) as parts:
+            return await judge_despite(obstacle, parts)
+    return None
+
+
+@asynccontextmanager
+async def naming_successor(settings: Settings, action: str) -> AsyncIterator[None]:
+    """Enclose work that only production does. If it fails on an old machine, name the successor instead of the symptom.
+
+    ``action`` follows "cannot" in the error.
+    """
+    try:
+        yield
+    except (Refused, BadInput, Unavailable) as error:
+        if (judgement := await judge_after_failure(error, settings)) is None:
+            raise
+        raise _refusal(action, judgement.standing, None, settings) from None
+
+
+def _refusal(action: str, standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Refused:
+    """Build the error for an ``action`` that a copy or a replaced primary must not take."""
+    reason = standing_reason(standing, leader, settings)
+    return Refused(f"cannot {action}: {reason.text}", hint=reason.remedy)
+
+
+async def judge_active_primary(parts: Components) -> Judgement | None:
+    """Judge the primary of the active site. Returns None if its standing is unknown."""
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            primary = (await active_site_reader(parts)()).primary
+            return await judge_primary(primary, parts.stores, parts.keyring, parts.clock) if primary else None
+    except ThreefoldError as error:
+        return await judge_despite(error, parts)
+    except TimeoutError:
+        return await judge_despite(too_few_stores(), parts)
 
 
 async def require_production(parts: Components, action: str) -> Judgement | None:
@@ -79,8 +137,7 @@ async def require_production(parts: Components, action: str) -> Judgement | None
     else:
         return None
     if standing.needs_person:
-        reason = standing_reason(standing, leader, parts.settings)
-        raise Refused(f"cannot {action}: {reason.text}", hint=reason.remedy)
+        raise _refusal(action, standing, leader, parts.settings)
     if judgement is not None and judgement.contested:
         raise Unavailable(
             f"cannot {action}: the DRaaS server's last report is about another server, or an earlier start of this one",

@@ -23,3 +23,19 @@ def test_only_entirely_other_stores_end_a_succession(tmp_path: Path, stores: tup
     known = folder.learn(replace(REPLACED, timeline=1, epoch=1, chain=(), stores=stores))
     assert bool(known.deposed(Server(7, 1))) is is_deposed
     assert folder.knowledge() == known
+
+
+def test_a_succession_is_kept_when_later_reads_lack_it_or_find_it_damaged(tmp_path: Path) -> None:
+    before = replace(REPLACED, timeline=1, epoch=1, chain=())
+    for name, first in (("read", replace(before, chain=(SUCCESSION,))), ("heard", before.with_heard([SUCCESSION]))):
+        folder = GuardFolder(tmp_path, name)
+        folder.learn(first)
+        for chain in ((), (Succession(1),)):
+            assert "was replaced" in folder.learn(replace(before, chain=chain)).deposed(Server(7, 1))
+
+
+def test_a_server_from_before_an_upgrade_goes_on_only_as_a_copy_that_was_not_replaced() -> None:
+    upgraded = Knowledge(system=8, timeline=1, epoch=9)
+    assert "another database system" in upgraded.deposed(Server(7, 1))
+    assert not upgraded.deposed(Server(7, 1, met_production=True))
+    assert "was replaced" in replace(upgraded, chain=(SUCCESSION,)).deposed(Server(7, 1, met_production=True))

@@ -29,9 +29,10 @@ from tests.support.ports import free_port
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, outlast, until
+from threefold.assembly.bootstrap.components import open_unchecked
 from threefold.assembly.settings.sections import load
 from threefold.console.systems import CURRENT_S
-from threefold.workflows.status.collector import open_for_status, read_protection
+from threefold.workflows.status.collector import read_protection
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -57,7 +58,7 @@ class World:
 
     async def reasons(self) -> str:
         """Why `threefold status` does not say "protected"; empty if it does."""
-        async with open_for_status(load(self.here.config), None) as parts:
+        async with open_unchecked(load(self.here.config), None) as parts:
             assessment = (await read_protection(parts)).assessment
         return "" if assessment.protected else "; ".join(each.text for each in assessment.reasons)
 

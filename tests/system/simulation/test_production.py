@@ -31,6 +31,8 @@ def test_a_random_life_has_one_production(seeds: range) -> None:
     [
         (faults.leads_for_a_replaced_server, stories.old_machine_is_back, "unasked"),
         (faults.guard_ignores_the_chain, stories.old_machine_is_back, "replaced"),
+        (faults.guard_needs_two_stores, stories.one_store_answers, "replaced"),
+        (faults.guard_prefers_a_single_store, stories.record_that_lost, "stopped"),
         (faults.revives_the_clones_of_a_chosen_server, stories.old_machine_is_back, "replaced"),
         (faults.takes_every_recovery_for_a_rehearsal, stories.old_machine_is_back, "disaster"),
         (faults.does_not_remember_a_meeting, stories.clone_and_rehearsal, "undisturbed"),

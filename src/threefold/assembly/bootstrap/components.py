@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import combinations
 from pathlib import Path
 
@@ -103,23 +103,51 @@ async def open_parts(
 
     ``two_suffice``: accept settings that name only two of the members. Both are then needed for every decision.
     """
+    async with (
+        open_unchecked(settings, opener, ask) as unchecked,
+        with_members(unchecked, verb=verb, two_suffice=two_suffice) as parts,
+    ):
+        yield parts
+
+
+@asynccontextmanager
+async def open_unchecked(
+    settings: Settings, opener: Opener | None = None, ask: Callable[[], Opener | None] = lambda: None
+) -> AsyncIterator[Components]:
+    """Open all stores of the settings, without asking which of them are the members. Raises as `load_keyring`.
+
+    This writes nothing, and also works with outdated settings. It serves a status, and the search for a successor.
+    """
     async with open_stores(settings) as (all_stores, health, clock):
-        named = named_stores(settings)
-        # Reading the membership needs the keys. The joining store may hold another log's keys, so it is left out here.
-        known = {name: store for name, store in all_stores.items() if name != named.joining}
+        # The joining store may hold another log's keys, so it is left out here.
+        known = {name: store for name, store in all_stores.items() if name != named_stores(settings).joining}
         keyring = await load_keyring(settings, known, clock, opener=opener, ask=ask)
-        membership = await read_membership(all_stores, keyring, clock)
-        members = [name for name in named.stores if name in membership.stores]
-        voters = members if two_suffice and len(members) >= QUORUM else named.voters(membership)
-        stores = {name: all_stores[name] for name in voters}
-        recorder = TrafficRecorder(verb, stores, health, keyring, clock)
-        keeping = asyncio.create_task(recorder.run())
-        try:
-            async with registered(verb, stores, keyring, clock, fingerprints(verb, settings, keyring)):
-                yield Components(settings, clock, stores, health, keyring, recorder, membership, all_stores)
-        finally:
-            await cancel_and_wait(keeping)
-            await recorder.flush()
+        recorder = TrafficRecorder("status", all_stores, health, keyring, clock)
+        yield Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores)
+
+
+@asynccontextmanager
+async def with_members(
+    unchecked: Components, *, verb: str = "", two_suffice: bool = False
+) -> AsyncIterator[Components]:
+    """Narrow the result of `open_unchecked` down to the members. The options are those of `open_parts`.
+
+    Raises Refused if the settings lack a member, and BadInput if the key file is outdated.
+    """
+    settings, keyring, clock = unchecked.settings, unchecked.keyring, unchecked.clock
+    named = named_stores(settings)
+    membership = await read_membership(unchecked.all_stores, keyring, clock)
+    members = [name for name in named.stores if name in membership.stores]
+    voters = members if two_suffice and len(members) >= QUORUM else named.voters(membership)
+    stores = {name: unchecked.all_stores[name] for name in voters}
+    recorder = TrafficRecorder(verb, stores, unchecked.health, keyring, clock)
+    keeping = asyncio.create_task(recorder.run())
+    try:
+        async with registered(verb, stores, keyring, clock, fingerprints(verb, settings, keyring)):
+            yield replace(unchecked, stores=stores, recorder=recorder, membership=membership)
+    finally:
+        await cancel_and_wait(keeping)
+        await recorder.flush()
 
 
 async def read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:

@@ -8,6 +8,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from threefold.assembly.settings.sections import Settings, read_tables
 from threefold.engine.guard.folder import GuardFolder
+from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.plan import GuardPlan
 from threefold.engine.health.active_site import slot_name
 from threefold.kernel.errors import Refused
@@ -30,6 +31,13 @@ def is_known_not_production(settings: Settings) -> bool:
 def store_addresses(settings: Settings) -> tuple[str, ...]:
     """Return the value of `Knowledge.stores` for these settings."""
     return tuple(f"{each.endpoint or ''} {each.url}".strip() for each in settings.store)
+
+
+def knowledge_in_folder(settings: Settings) -> Knowledge:
+    """Return what the guard's folder knows from the stores of these settings."""
+    nothing = Knowledge(stores=store_addresses(settings))
+    known = guard_files(settings).knowledge() or nothing
+    return nothing if known.is_of_other_stores(nothing.stores) else known
 
 
 def dsn_outside_switch(settings: Settings, switch: int, target: str) -> str | None:

@@ -56,7 +56,10 @@ async def run_reopening(given: RunOptions, agent_of: Callable[[Components], Agen
                 settings, before = await _until_change(agent, parts, reload), settings
         except ThreefoldError as error:
             if before is None or before is settings:
-                raise
+                from threefold.workflows.production import naming_successor  # noqa: PLC0415 - saves the agent's memory
+
+                async with naming_successor(settings, "store files"):
+                    raise
             reload.report_refusal(error)
             settings, before = before, None
 

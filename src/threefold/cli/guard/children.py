@@ -33,6 +33,7 @@ def print_plan(config: Path) -> None:
 async def record() -> None:
     """Read the plan and then orders from stdin, until it ends."""
     from threefold.cli.shared.common import on_signal  # noqa: PLC0415
+    from threefold.kernel.crypto.sealed_document import known_fields  # noqa: PLC0415
     from threefold.workflows.serving.guard_recorder import GuardRecorder  # noqa: PLC0415 - a slow import
 
     lines, stop = asyncio.StreamReader(limit=2**24), on_signal()
@@ -44,8 +45,7 @@ async def record() -> None:
         while line := await lines.readline():
             order = json.loads(line)
             periods = tuple(Period(**each) for each in order["periods"])
-            is_copy, waited_s = order.get("is_copy", False), order.get("waited_s", 0.0)
-            recorder.set_order(Order(periods, order["confirms"], order["refusal"], is_copy, waited_s))
+            recorder.set_order(Order(**known_fields(Order, order) | {"periods": periods}))
         stop.set()
 
     orders = asyncio.create_task(take_orders())

@@ -10,7 +10,7 @@ from typing import Final
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.alerts import receivers_of
-from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.bootstrap.components import open_unchecked, primary_of
 from threefold.assembly.bootstrap.guard import guard_files
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.guard.options import GuardOptions
@@ -25,8 +25,9 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.workflows.guard_process import guard_pid
+from threefold.workflows.production import judge_despite
 from threefold.workflows.serving.guard_recorder import read_knowledge
-from threefold.workflows.status.collector import open_for_status, read_holds
+from threefold.workflows.status.collector import read_holds
 from threefold.workflows.status.health import setup_of
 
 _TIMEOUT_S: Final = 40.0
@@ -47,7 +48,7 @@ async def go_on_now(given: GuardOptions) -> None:
     async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold decision")) as session:
         reading = await session.read()
         if deposed := knowledge.deposed(reading.server):
-            hint = "its commits would be lost: stop this PostgreSQL, and see `threefold status`"
+            hint = "its commits would be lost: stop the application here, and see `threefold status`"
             raise Refused(f"this primary must not confirm commits: {deposed}", hint=hint)
         if not reading.ours or works:
             text = "The protection works, and commits return" if reading.ours else "Commits do not wait for Threefold"
@@ -70,11 +71,14 @@ async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
     files = guard_files(settings)
     known = files.knowledge() or Knowledge()
     with suppress(ThreefoldError):
-        async with open_for_status(settings, None) as parts:
+        async with open_unchecked(settings) as parts:
             measuring = asyncio.create_task(read_holds(parts))
             try:
                 news, _ = await read_knowledge(parts, known)
                 holds = await measuring
+            except ThreefoldError as error:
+                replaced = await judge_despite(error, parts)
+                return known.with_heard(replaced.chain if replaced else ()), False, False
             finally:
                 await cancel_and_wait(measuring)
             return known.updated(news), True, holds

@@ -36,18 +36,19 @@ from threefold.engine.protect.run import protect as protect_until
 from threefold.engine.protect.snapshot_process import run_at_low_priority
 from threefold.engine.protect.stream import Durability
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.process.child_process import python_command
 from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
 from threefold.setup.known_systems import note_in_use
-from threefold.storage.quorum.membership import StoreReplacedError
+from threefold.storage.quorum.membership import Membership, StoreReplacedError
 from threefold.workflows.checks.settings_file import SettingsFile
+from threefold.workflows.production import judge_after_failure
 from threefold.workflows.serving.database_healer import DatabaseHealer
 from threefold.workflows.serving.desk_feeder import DeskFeeder
-from threefold.workflows.serving.guard_upkeep import GuardUpkeep
+from threefold.workflows.serving.guard_upkeep import GuardUpkeep, report_replaced
 from threefold.workflows.serving.last_alert import LastAlert
 from threefold.workflows.serving.leader_checks import leader_checks
 from threefold.workflows.serving.log_bound import LogBound
@@ -147,7 +148,7 @@ async def _protect(
     clock, report = SystemClock(), log_event
     agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
     checks = partial(leader_checks, config)
-    reopened = False
+    reopened_for: Membership | None = None
     async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents, clock, report):
         while not stop.is_set():
             try:
@@ -158,6 +159,7 @@ async def _protect(
                         parts, feed, last.following(active_site_reader(parts, overdue_of(parts, log_event)))
                     )
                     tasks["the guard's records"] = guard.run
+                    tasks["the search for a successor"] = guard.look_for_successor
                     tasks["the stored settings"] = SettingsKeeper(parts, feed, config).run
                     tasks["the emergency desk"] = _desk_feeder(parts, feed, config).run
                     tasks |= _snapshot_tasks(parts, feed, config, snapshot_turn)
@@ -173,13 +175,29 @@ async def _protect(
                             guard.read_active_site,
                             wrapped_key=await wrapped_key_if_needed(found, parts.stores),
                             take_over=take_over,
-                            reopened=reopened,
+                            reopened=reopened_for is not None,
                             waits=waits,
                             stays=stays,
                             stop=stop,
                         )
                     break
             except StoreReplacedError as moved:
+                # If reopening has not helped, the settings may be those of an old machine.
+                if moved.membership == reopened_for and await _stays_replaced(moved, found, monitors, stop):
+                    break
                 log_event("reopening the stores", members=", ".join(moved.membership.stores))
-                reopened = True
+                reopened_for = moved.membership
                 take_over = take_over or moved.ours  # this process led the previous epoch: no other leader to wait for
+            except (Refused, BadInput) as error:
+                # With --take-over, a person wants this primary back, and has to correct the settings or the keys.
+                if take_over or not await _stays_replaced(error, found, monitors, stop):
+                    raise
+
+
+async def _stays_replaced(obstacle: ThreefoldError, found: Settings, monitors: Monitors, stop: asyncio.Event) -> bool:
+    """If the primary has a successor, report that until ``stop`` is set. Otherwise return False at once."""
+    if (replaced := await judge_after_failure(obstacle, found)) is None:
+        return False
+    report_replaced(replaced, found, monitors.feed(found.system.name))
+    await stop.wait()
+    return True

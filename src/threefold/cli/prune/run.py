@@ -23,7 +23,7 @@ from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.workflows.clock import policy_for_prune
-from threefold.workflows.production import require_production
+from threefold.workflows.production import naming_successor, require_production
 
 _MAX_SHOWN_KEYS = 20
 
@@ -31,7 +31,7 @@ _MAX_SHOWN_KEYS = 20
 async def prune(given: PruneOptions) -> None:
     output = given.output
     policy = await policy_for_prune(given.settings, SystemClock())
-    async with given.open("prune") as parts:
+    async with naming_successor(given.settings, "prune"), given.open("prune") as parts:
         if not given.dry_run:
             await require_production(parts, "prune")
         held_back = await parts.registry.gate(Feature.OLD_COPIES)

@@ -43,7 +43,7 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.chunk_store import Vault
-from threefold.workflows.production import require_production
+from threefold.workflows.production import naming_successor, require_production
 
 if TYPE_CHECKING:
     from threefold.operations.upkeep.renew import RenewalResult
@@ -73,7 +73,7 @@ async def _take(given: SnapshotOptions, pin: Callable[[Components, str], Awaitab
     output, limits = given.output, given.settings.snapshot
     rate = limits.rate if given.rate is None else snapshot_rate(given.rate)
     read_rate = limits.read_rate if given.read_rate is None else snapshot_rate(given.read_rate)
-    async with given.open("snapshot") as parts:
+    async with naming_successor(given.settings, "take a snapshot"), given.open("snapshot") as parts:
         leader = await _leader(parts)
         active_site = await active_site_reader(parts)()
         if active_site.primary is None:

@@ -9,6 +9,7 @@ from contextlib import redirect_stderr
 import typer
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.components import open_unchecked
 from threefold.assembly.bootstrap.no_credentials import credential_remedies
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import ask_opener, execute
@@ -29,7 +30,7 @@ from threefold.supervisor.up_lock import is_free
 from threefold.workflows.checks.site_stores import site_finding
 from threefold.workflows.deployment_reader import deployment_of, ownership_of
 from threefold.workflows.status.all_systems import read_systems
-from threefold.workflows.status.collector import open_for_status, read_protection, read_status
+from threefold.workflows.status.collector import read_protection, read_status
 
 
 def status(given: StatusOptions) -> None:
@@ -64,7 +65,7 @@ async def _status(given: StatusOptions) -> None:
                 found = with_release_as_cause(found, settings, stores_stopped=stopped)
                 output.report({}, *summary.protection_lines(found, folder, has_database=has_database))
 
-    async with naming_other_systems(settings), open_for_status(settings, given.opener, ask_opener) as parts:
+    async with naming_other_systems(settings), open_unchecked(settings, given.opener, ask_opener) as parts:
         whole = await read_status(parts, used_s=time.process_time(), note=note, early=show)
     rest = view.other_lines(whole) if output.verbose else summary.other_lines(whole, notes)
     output.report(status_json(whole), *rest, *map(escape, remedies))
@@ -93,7 +94,7 @@ def _check(given: StatusOptions) -> int:
 
 
 async def _protection(given: StatusOptions) -> ProtectionStatus:
-    async with open_for_status(given.settings, given.opener) as parts:
+    async with open_unchecked(given.settings, given.opener) as parts:
         return await read_protection(parts, used_s=time.process_time())
 
 

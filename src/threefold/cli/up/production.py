@@ -10,7 +10,7 @@ from typing import Any, Final, Self
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import open_parts, primary_of
+from threefold.assembly.bootstrap.components import open_unchecked, primary_of, with_members
 from threefold.cli.shared.output import Output
 from threefold.cli.up.question import answer_to, may_ask
 from threefold.engine.health.active_site import PrimaryAddress
@@ -23,7 +23,13 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.setup.home import Home
-from threefold.workflows.production import choose_as_production, decide_open_fork, standing_reason, withdraw_choice
+from threefold.workflows.production import (
+    choose_as_production,
+    decide_open_fork,
+    judge_despite,
+    standing_reason,
+    withdraw_choice,
+)
 
 _POLL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0
@@ -118,14 +124,21 @@ class ProductionCheck:
     async def _judge(self) -> Judgement | None:
         """Return the primary's standing, or None if that is unknown. The DRaaS server judges it in any case."""
         with suppress(ThreefoldError, TimeoutError):
-            async with asyncio.timeout(_TIMEOUT_S), open_parts(self._home.settings, verb="look") as parts:
-                judgement = await judge_primary(self._primary, parts.stores, parts.keyring, parts.clock)
+            async with open_unchecked(self._home.settings) as unchecked:
+                try:
+                    async with asyncio.timeout(_TIMEOUT_S), with_members(unchecked, verb="look") as parts:
+                        judgement = await judge_primary(self._primary, parts.stores, parts.keyring, parts.clock)
+                except ThreefoldError as error:
+                    return await judge_despite(error, unchecked, self._primary)
                 self._leader = judgement.leader
                 return judgement
         return None
 
     async def _choose(self, judgement: Judgement) -> None:
-        """Let the primary take over, unless it is production beyond doubt."""
+        """Let the primary take over, unless it is production beyond doubt. Raises Refused without the stores."""
+        if obstacle := judgement.obstacle:
+            hint = f"{obstacle.hint}\nthen restart Threefold here, and repeat this command"
+            raise Refused(f"cannot take over: {obstacle.message}", hint=hint)
         if judgement.is_led and not judgement.standing.needs_person:
             self._output.note("this database is production already")
             if judgement.leader and (fork := await decide_open_fork(self._home.settings, judgement.leader)):

@@ -6,12 +6,13 @@ from typing import Final
 
 from rich.console import RenderableType
 
+from threefold.assembly.bootstrap.components import open_unchecked
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary, view
 from threefold.kernel.clock import SystemClock
 from threefold.operations.status.system_status import SystemStatus
 from threefold.setup.home import Home
-from threefold.workflows.status.collector import open_for_status, read_status
+from threefold.workflows.status.collector import read_status
 
 _SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
 _DEGRADED_MEASUREMENTS: Final = 3
@@ -24,7 +25,7 @@ async def measure(home: Home, *, settle: bool) -> SystemStatus:
     deadline = clock.monotonic() + _SETTLE_S
     protected = 0
     while True:
-        async with open_for_status(home.settings, None) as parts:
+        async with open_unchecked(home.settings) as parts:
             status = await read_status(parts, used_s=0)
         assessment, of_database = status.protection.assessment, status.protection.database
         if of_database and of_database.protected and all(each.is_settled for each in status.protection.files):

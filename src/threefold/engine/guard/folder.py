@@ -168,7 +168,7 @@ class GuardFolder:
 def knowledge_from(record: dict[str, Any]) -> Knowledge:
     """Build a `Knowledge` from its JSON record, and ignore fields of later versions."""
     known = {each.name: record[each.name] for each in fields(Knowledge) if each.name in record}
-    known["chain"] = tuple(map(succession_from, record.get("chain", ())))
+    known |= {name: tuple(map(succession_from, record.get(name, ()))) for name in ("chain", "heard")}
     known["stores"] = tuple(record.get("stores", ()))
     return Knowledge(**known)
 

@@ -7,10 +7,11 @@ Knowledge stays valid while the stores do not answer, which is when the guard is
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from threefold.engine.production.standing import LogHead, Role, Server, Standing, standing_of
-from threefold.engine.production.succession import Chain
+from threefold.engine.production.succession import Chain, Succession, completed
 from threefold.engine.production.wording import explanation
 
 
@@ -21,7 +22,10 @@ class Knowledge:
     ``allowed`` means that the stores have recorded the limit; otherwise ``obstacle`` may say why not. ``dsn`` is that
     of the active site, without the password; "" means that of [system]. ``system``, ``part``, ``timeline`` and
     ``epoch`` are those of the log's newest leader, and 0 if there is none. After a switch, ``timeline`` is the lowest
-    that the new primary can have. ``chain`` has the successions, and ``stores`` the addresses of the stores.
+    that the new primary can have. ``stores`` has the addresses of the stores.
+
+    ``chain`` has the successions as two stores have shown them. ``heard`` has those that single stores have shown. Such
+    a record counts only where the chain has none, because it may have lost its number to another.
     """
 
     allowed: bool = False
@@ -36,17 +40,26 @@ class Knowledge:
     part: int = 0
     chain: Chain = ()
     stores: tuple[str, ...] = ()
+    heard: tuple[Succession, ...] = ()
+
+    @property
+    def successions(self) -> Chain:
+        """Return the chain with the records that only single stores have shown."""
+        return completed(self.chain, self.heard)
+
+    def with_heard(self, records: Iterable[Succession]) -> Knowledge:
+        """Return the knowledge after a single store has shown these records."""
+        return replace(self, heard=tuple(dict.fromkeys((*self.heard, *records))))
 
     def updated(self, news: Knowledge) -> Knowledge:
         """Return the knowledge after ``news`` from the stores, without going back to an older leader.
 
         A stalled leader can overwrite the beacon. So if the news has an older epoch or timeline, the known system,
-        timeline and epoch are kept. So is a longer chain. News from entirely other stores are about another log.
+        timeline and epoch are kept. So is each succession. News from entirely other stores are about another log.
         """
         if self.is_of_other_stores(news.stores):
             return news
-        if len(news.chain) < len(self.chain):
-            news = replace(news, chain=self.chain)
+        news = replace(news, chain=completed(news.chain, self.chain), heard=self.with_heard(news.heard).heard)
         is_older = (news.epoch, news.timeline) < (self.epoch, self.timeline)
         if is_older and news.system in {0, self.system}:
             return replace(news, system=self.system, part=self.part, timeline=self.timeline, epoch=self.epoch)
@@ -59,18 +72,21 @@ class Knowledge:
     def standing(self, server: Server) -> Standing:
         """Judge a server by this knowledge."""
         # An earlier build stores no succession when it leads for a recovered server. Only the timeline shows that.
-        is_next = server.origin is not None and server.origin.successions in {None, len(self.chain)}
+        chain = self.successions
+        is_next = server.origin is not None and server.origin.successions in {None, len(chain)}
         log_server = server.id if is_next and server.timeline == self.timeline else ""
         log = LogHead(self.system, self.part, self.timeline, self.epoch, server=log_server)
-        return standing_of(server, self.chain, log)
+        return standing_of(server, chain, log)
 
     def deposed(self, server: Server) -> str:
         """Return why the guard must not confirm commits for this server, or "" if nothing speaks against it."""
+        standing = self.standing(server)
+        if standing.by is not None:
+            return explanation(standing)
         if self.under_way:
             return "a switch to another site is under way"
-        if self.system not in {0, server.system}:
+        if self.system not in {0, server.system} and not server.met_production:
             return "the server is another database system than the protected one"
-        standing = self.standing(server)
         if standing.guard_confirms:
             return ""
         if self.switch and standing == Standing(Role.REPLACED):

@@ -91,6 +91,7 @@ class Order:
     refusal: str = ""
     is_copy: bool = False
     waited_s: float = 0.0  # for how long commits had waited when the newest period began
+    is_deposed: bool = False  # the primary must confirm nothing, so the alert offers no way to end the wait
 
 
 class Recorder(Protocol):
@@ -174,7 +175,9 @@ class Guard:
             trouble = self._clock.monotonic() - self._answered_at > _UNREACHABLE_S
         unrecorded = self.limit_s < inf and not (self._knowledge.allowed and self._verified)
         needed = trouble or unrecorded or bool(self._periods)
-        order = Order(tuple(self._periods), bool(self._links), refusal, self._is_copy, self._waited_s)
+        order = Order(
+            tuple(self._periods), bool(self._links), refusal, self._is_copy, self._waited_s, bool(self._deposed)
+        )
         self._recorder.set_order(order if needed else None)
         self._folder.show_life(going_on=bool(self._going_on))
         is_busy = self._links or (self._primary and not refusal and self._policy.waited_s(self._clock.monotonic()))

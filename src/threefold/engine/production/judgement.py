@@ -15,12 +15,13 @@ from threefold.engine.health.manager import SIGNS_QUERY, recognise
 from threefold.engine.health.primary_facts import STARTED_SQL
 from threefold.engine.production.life import Postmaster, leads_for, life_of, seems_elsewhere
 from threefold.engine.production.server_marks import ServerMarks
-from threefold.engine.production.standing import LogHead, Role, Server, Standing, standing_of
-from threefold.engine.production.stored_chain import StoredChain
-from threefold.engine.production.succession import Chain
+from threefold.engine.production.standing import LogHead, Role, Server, Standing, is_chosen, standing_of
+from threefold.engine.production.stored_chain import StoredChain, records_on
+from threefold.engine.production.succession import Chain, Succession, completed
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.store import ObjectStore
@@ -39,7 +40,8 @@ class Judgement:
     """A server's standing, with the facts behind it.
 
     ``contested`` means that production seems to run on another server, which the DRaaS server here has yet to prove.
-    ``is_led`` means that the leader streams from this server.
+    ``is_led`` means that the leader streams from this server. With an ``obstacle``, this machine cannot use the stores,
+    and has only heard of the server's successor (`find_successor`).
     """
 
     standing: Standing
@@ -48,6 +50,7 @@ class Judgement:
     leader: LeaderStatus | None
     contested: bool = False
     is_led: bool = False
+    obstacle: ThreefoldError | None = None
 
     @property
     def is_rehearsal(self) -> bool:
@@ -65,7 +68,7 @@ async def judge_primary(
         # The beacon is read first: the chain then has every succession that the beacon's epoch has stored.
         leader, is_certain = await find_leader(stores, keyring)
         if not is_certain:
-            raise Unavailable("too few stores answer", hint="threefold store status")
+            raise too_few_stores()
         chain, postmaster = await asyncio.gather(StoredChain(stores, keyring, clock).read(), read_postmaster(link.dsn))
         server = await ServerMarks(primary.slot).read_server(link, chain)
     if leader is None and not chain:  # the first server that is protected becomes production
@@ -73,6 +76,37 @@ async def judge_primary(
     log = _head_by_beacon(leader, server, postmaster)
     contested = bool(leader and postmaster and seems_elsewhere(leader, postmaster, clock.now()))
     return Judgement(standing_of(server, chain, log), server, chain, leader, contested, is_led=log.continued)
+
+
+def too_few_stores() -> Unavailable:
+    """Build the error for a standing that is unknown because the stores have not answered."""
+    return Unavailable("too few stores answer", hint="threefold store status")
+
+
+async def find_successor(
+    primary: PrimaryAddress, stores: Mapping[str, ObjectStore], keyring: Keyring, known: Chain
+) -> Judgement | None:
+    """Judge a server as replaced if any of these stores, or the chain that is ``known`` already, shows its successor.
+
+    None means "unknown", never "production". Raises ThreefoldError if the server does not answer.
+    """
+    connecting = ReplicationLink.connect(primary.dsn, application_name=SESSION, connect_timeout_s=_TIMEOUT_S)
+    async with await connecting as link:
+        heard: list[Succession] = []
+        reads = [asyncio.create_task(records_on(store, keyring)) for store in stores.values()]
+        answers = iter(asyncio.as_completed(reads))
+        try:
+            while True:
+                chain = completed(known, heard)
+                server = await ServerMarks(primary.slot).read_server(link, chain)
+                standing = standing_of(server, chain, LogHead())
+                if standing.by is not None and not is_chosen(server, chain):  # else a later record may name it
+                    return Judgement(standing, server, chain, leader=None)
+                if (answer := next(answers, None)) is None:
+                    return None
+                heard += await answer
+        finally:
+            await cancel_and_wait(*reads)
 
 
 async def read_postmaster(dsn: str) -> Postmaster | None:

@@ -4,23 +4,33 @@
 
 The records are read by key, in their order, and are never deleted. Earlier builds copy and repair them like any other
 document.
+
+**Successions come first.** A machine that was off has the settings and the keys of its time, and may be unable to use
+the stores. It must still learn that it was replaced. So a record is encrypted with the first master key, which every
+key file has, and `records_on` needs neither a quorum nor the membership. One authentic record shows a successor.
+Only `StoredChain.read` can show that there is none.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import asdict
+from itertools import count
 from typing import Final
 
 from threefold.engine.production.succession import Chain, Succession, succession_from
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.quorum.documents import StoredDocuments, open_document
+from threefold.storage.quorum.object_keys import DOCUMENTS
 from threefold.storage.stores.store import ObjectStore
 
 _KIND: Final = "successions"
+_NUMBERS_AT_ONCE: Final = 3  # a single store can lack a record, and have the next one
 
 
 class StoredChain:
@@ -45,7 +55,8 @@ class StoredChain:
 
         A record that exists already is only copied to the stores that lack it. Raises as `StoredDocuments.put`.
         """
-        stored = await self._documents.put(_name(succession.number), json.dumps(asdict(succession)).encode())
+        body = json.dumps(asdict(succession)).encode()
+        stored = await self._documents.put(_name(succession.number), body, for_all_key_files=True)
         return succession_from(json.loads(stored)) == succession
 
     async def _record(self, number: int) -> Succession | None:
@@ -58,6 +69,27 @@ class StoredChain:
         except Damaged:
             return Succession(number)
         return None if body is None else succession_from(json.loads(body))
+
+
+async def records_on(store: ObjectStore, keyring: Keyring) -> list[Succession]:
+    """Return the authentic records that one store shows, whether or not it votes. Other objects prove nothing."""
+    records: list[Succession] = []
+    for first in count(1, _NUMBERS_AT_ONCE):
+        numbers = range(first, first + _NUMBERS_AT_ONCE)
+        found = [each for each in await asyncio.gather(*(_copy_on(store, keyring, each) for each in numbers)) if each]
+        if not found:
+            break
+        records += found
+    return records
+
+
+async def _copy_on(store: ObjectStore, keyring: Keyring, number: int) -> Succession | None:
+    """Return a store's copy of one record, or None unless it shows an authentic one."""
+    key = f"{DOCUMENTS}/{_KIND}/{_name(number)}"
+    if isinstance(stored := await store.read(key), bytes):
+        with suppress(Damaged):
+            return succession_from(json.loads(open_document(key, keyring, stored)))
+    return None
 
 
 def _name(number: int) -> str:

@@ -6,7 +6,7 @@ switches record those, and they need no succession.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, fields
 from enum import StrEnum
 from typing import Any
@@ -69,6 +69,18 @@ Chain = tuple[Succession, ...]  # oldest first, without a gap
 def replacements(chain: Chain, system: int) -> Chain:
     """Return the successions by which a server of this database system has replaced another."""
     return tuple(each for each in chain if each.system == system and each.replaces)
+
+
+def completed(chain: Chain, others: Iterable[Succession]) -> Chain:
+    """Add to a chain those of the ``others`` whose numbers it lacks, or has only without content.
+
+    If two of the others have one number, their race is undecided for the caller. The one that replaces a server counts.
+    """
+    ranked = sorted(others, key=lambda each: (bool(each.system), each.replaces, each.epoch))
+    by_number = {each.number: each for each in ranked}
+    by_number |= {each.number: each for each in chain if each.system}
+    length = max([len(chain), *by_number])
+    return tuple(by_number.get(number, Succession(number)) for number in range(1, length + 1))
 
 
 def next_choice(chain: Chain) -> int:

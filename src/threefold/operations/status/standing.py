@@ -8,6 +8,7 @@ from typing import Any
 from threefold.engine.health.loss import LossCount, amount, period, places
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.standing import Standing
+from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.parsing.time_text import iso
 
@@ -17,7 +18,8 @@ class StandingSeen:
     """The primary's ``standing``, or None if it is unknown.
 
     A copy and a replaced primary have ``reasons``. ``only_here`` counts the commits that only a replaced one has.
-    Production can have an ``open_fork``, which ``fork_hint`` says how to decide.
+    Production can have an ``open_fork``, which ``fork_hint`` says how to decide; ``knows_fork`` means that the stores
+    have answered that question. ``obstacle`` says why the machine of a replaced primary cannot use the stores.
     """
 
     standing: Standing | None = None
@@ -25,14 +27,17 @@ class StandingSeen:
     only_here: LossCount | None = None
     open_fork: OpenFork | None = None
     fork_hint: str = ""
+    knows_fork: bool = False
+    obstacle: ThreefoldError | None = None
 
 
-def only_here_reason(count: LossCount | None) -> Finding:
+def only_here_reason(count: LossCount | None, obstacle: ThreefoldError | None = None) -> Finding:
     """Say which commits exist only on a replaced primary. ``count`` is None if they cannot be counted."""
     hint = "copy what you need to production: rows, for example with pg_dump, and the files of that time"
     if count is None or not (count.transactions or count.exact):
+        why = f"without the stores ({obstacle.message})" if obstacle else "from its WAL"
         return Finding(
-            "only-here", Severity.CRITICAL, "commits may exist only here: they cannot be counted from its WAL", hint
+            "only-here", Severity.CRITICAL, f"commits may exist only here: they cannot be counted {why}", hint
         )
     if not count.transactions:
         return Finding("only-here", Severity.CRITICAL, "the stores have every commit of this primary")
@@ -68,4 +73,5 @@ def standing_json(seen: StandingSeen) -> dict[str, Any]:
         "replaced_by": by and {"server": by.server, "host": by.host, "at": by.at, "cause": str(by.cause)},
         "only_here": count and {name: count[name] for name in ("transactions", "exact", "first", "last", "tables")},
         "open_fork": fork and {"host": fork.host, "parted_at": fork.parted_at, "seen_at": fork.seen_at},
+        "open_fork_known": seen.knows_fork,
     }

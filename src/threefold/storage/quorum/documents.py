@@ -50,8 +50,10 @@ class StoredDocuments:
         self._prefix = f"{DOCUMENTS}/{kind}"
         self._driver = Driver(stores, clock)
 
-    async def put(self, name: str, body: bytes) -> bytes:
+    async def put(self, name: str, body: bytes, *, for_all_key_files: bool = False) -> bytes:
         """Store a document on two stores, and return the body that the name has: another writer's if that was first.
+
+        With ``for_all_key_files``, it is encrypted with the first master key, which an outdated key file has too.
 
         Raises Unavailable if the outcome is unknown: the document may still appear, and a retry is safe. Raises
         StoreReplacedError if the stores must be opened again, Damaged if damaged copies occupy the name.
@@ -59,7 +61,8 @@ class StoredDocuments:
         if len(body) > MAX_BODY_BYTES:
             raise BadInput(f"the document {name} is larger than {MAX_BODY_BYTES >> 20} MiB")
         key = self._key(name)
-        sealed = seal_object(zstandard.compress(body), _PURPOSE, key, self._keyring, nonce_from(self._clock.new_id()))
+        keyring = Keyring(self._keyring.masters()[0]) if for_all_key_files else self._keyring
+        sealed = seal_object(zstandard.compress(body), _PURPOSE, key, keyring, nonce_from(self._clock.new_id()))
         procedure = create_document(self._names, key, sealed, partial(open_document, key, self._keyring), self._keyring)
         return await self._driver.run(procedure, timeout_s=_TIMEOUT_S)
 

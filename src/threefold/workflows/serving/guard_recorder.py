@@ -13,8 +13,14 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
-from threefold.assembly.bootstrap.guard import guard_files, store_addresses
+from threefold.assembly.bootstrap.components import (
+    Components,
+    active_site_reader,
+    open_unchecked,
+    primary_of,
+    with_members,
+)
+from threefold.assembly.bootstrap.guard import guard_files, knowledge_in_folder, store_addresses
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.guard.folder import Period
 from threefold.engine.guard.knowledge import Knowledge
@@ -29,7 +35,7 @@ from threefold.engine.health.forecast import room_text
 from threefold.engine.health.forecast_facts import read_primary_outlook
 from threefold.engine.production.judgement import read_postmaster
 from threefold.engine.production.life import seems_elsewhere
-from threefold.engine.production.stored_chain import StoredChain
+from threefold.engine.production.stored_chain import StoredChain, records_on
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -46,9 +52,12 @@ _READ_TIMEOUT_S: Final = 3.0
 _INTERVALS_S: Final = (1.0, 10.0)
 _EAGER_S: Final = 300.0  # after a change, the stores are read at the short interval for this long
 _REOPEN_AFTER_S: Final = 60.0  # of failures: the members or the keys may have changed
+_LISTEN_INTERVAL_S: Final = 2.0  # while the other reads fail
+_FIRST_ANSWER_S: Final = 10.0
 _SUCCESSOR_WAIT_S: Final = 2.0
 _LAST_ALERT_S: Final = 8.0
 _SESSION: Final = "threefold recorder"
+_DEPOSED_HINT: Final = "keep the application off this database; `threefold status` on its machine has the next steps"
 
 
 class GuardRecorder:
@@ -65,9 +74,12 @@ class GuardRecorder:
         self._ordered = asyncio.Event()
         self._has_confirmed = False  # otherwise the periods are those of an earlier guard, and may have ended
         self._changed_at = clock.monotonic()
-        self._knowledge = guard_files(settings).knowledge() or Knowledge()
+        self._knowledge = knowledge_in_folder(settings)
         self._ended: set[str] = set()
         self._failure = ""
+        self._started_at = clock.monotonic()
+        self._unasked: set[str] = set()  # the stores that have yet to answer the first question for successions
+        self._has_heard_news = False  # a single store has shown a succession that the guard did not know
         self._alerting = asyncio.Lock()
         self._notifier = new_notifier(settings.system.name, "guard", clock)
         apply_settings(self._notifier, settings, clock)
@@ -91,14 +103,40 @@ class GuardRecorder:
     async def _keep_records(self) -> None:
         while True:
             try:
-                async with open_parts(self._settings) as parts:
-                    self._notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
-                    await self._rounds(parts)
+                async with open_unchecked(self._settings) as unchecked:
+                    await self._use_stores(unchecked)
             except ThreefoldError as error:
                 self._failed(error)
                 await self._clock.sleep(_INTERVALS_S[0])
-            finally:
-                self._notifier.access = None
+
+    async def _use_stores(self, unchecked: Components) -> None:
+        """Work with the members, and meanwhile ask each store of the settings for successions, whatever else fails."""
+        self._unasked = set(unchecked.all_stores)
+        listening = [asyncio.create_task(self._listen(name, unchecked)) for name in unchecked.all_stores]
+        try:
+            reopen_at = self._clock.monotonic() + _REOPEN_AFTER_S
+            while self._clock.monotonic() < reopen_at:
+                try:
+                    async with with_members(unchecked) as parts:
+                        self._notifier.access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+                        await self._rounds(parts)
+                except ThreefoldError as error:  # the settings or the keys may be outdated
+                    self._notifier.access = None
+                    self._failed(error)
+                    await self._clock.sleep(_INTERVALS_S[0])
+        finally:
+            self._notifier.access, self._unasked = None, set()
+            await cancel_and_wait(*listening)
+
+    async def _listen(self, name: str, parts: Components) -> None:
+        """Learn the successions that one store shows. A slow store has all the time that it needs."""
+        while True:
+            if records := await records_on(parts.all_stores[name], parts.keyring):
+                before = self._knowledge.successions
+                self._learn(self._knowledge.with_heard(records))
+                self._has_heard_news |= self._knowledge.successions != before
+            self._unasked.discard(name)
+            await self._clock.sleep(_LISTEN_INTERVAL_S if self._failure else _INTERVALS_S[1])
 
     async def _rounds(self, parts: Components) -> None:
         """Returns when the stores have failed for so long that they should be opened again."""
@@ -174,10 +212,14 @@ class GuardRecorder:
             guard_files(self._settings).learn(self._knowledge)
 
     def _failed(self, error: ThreefoldError) -> None:
+        """Tell the guard that an attempt has failed. It then stops waiting for news, so a slow store is awaited."""
         if error.message != self._failure:
             log_event("the guard cannot read the stores", level="warning", reason=error.message)
         self._failure = error.message
-        self._tell(None, self._ended)
+        if self._has_heard_news:
+            self._tell(self._knowledge, self._ended)
+        elif not self._unasked or self._clock.monotonic() - self._started_at > _FIRST_ANSWER_S:
+            self._tell(None, self._ended)
 
     async def _alerts(self) -> None:
         while True:
@@ -203,7 +245,8 @@ class GuardRecorder:
                 left = any(map(self._is_superseded, (each.key for each in order.periods)))
                 await notifier.announce(guard_faults.period_ended(caught_up=not left))
             if order.refusal:
-                await notifier.announce(guard_faults.unlimited(order.refusal, self._way_out))
+                hint = _DEPOSED_HINT if order.is_deposed else self._way_out
+                await notifier.announce(guard_faults.unlimited(order.refusal, hint))
             elif order.confirms:
                 await notifier.announce(guard_faults.LIMITED_AGAIN)
 

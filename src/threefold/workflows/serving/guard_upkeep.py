@@ -15,6 +15,7 @@ from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.guard import guard_files, store_addresses
+from threefold.assembly.settings.sections import Settings
 from threefold.engine.guard.knowledge import Knowledge
 from threefold.engine.guard.primary import Session
 from threefold.engine.guard.process_lock import is_running
@@ -23,18 +24,37 @@ from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, Read
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import guard_stands_in
 from threefold.engine.health.leader_feed import LeaderFeed
-from threefold.engine.production.judgement import Judgement
+from threefold.engine.production.judgement import Judgement, too_few_stores
 from threefold.engine.production.succession import Chain
+from threefold.engine.production.wording import explanation
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import concerns
 from threefold.storage.quorum.period_keys import PERIODS
-from threefold.workflows.production import standing_reason
+from threefold.workflows.production import judge_despite, standing_reason
 
 _POLL_S: Final = 1.0  # of the leader's status in memory
 _WITHDRAW_AFTER_S: Final = 60.0  # without a guard; one with other settings may only be connecting again
 _RETRY_S: Final = (2.0, 60.0)
+_SUCCESSOR_INTERVAL_S: Final = 10.0
+
+
+def publish_standing(judgement: Judgement, settings: Settings, feed: LeaderFeed, active: ActiveSite | None) -> None:
+    """Pass the primary's standing on to the monitoring, and keep it in the guard's folder."""
+    standing, active = judgement.standing, active or ActiveSite("", None)
+    feed.not_production = standing_reason(standing, judgement.leader, settings) if standing.needs_person else None
+    role = standing.role if standing.needs_person else None
+    with suppress(OSError):  # the primary has the mark that counts
+        guard_files(settings).keep_role(role, active.site, active.switch, SystemClock().new_id())
+
+
+def report_replaced(judgement: Judgement, settings: Settings, feed: LeaderFeed) -> None:
+    """Publish and log that the primary is replaced, for a DRaaS server that cannot use the stores."""
+    publish_standing(judgement, settings, feed, None)
+    reason = explanation(judgement.standing)
+    log_event("this primary is not protected", level="error", reason=reason, hint="threefold status")
 
 
 class GuardUpkeep:
@@ -51,6 +71,7 @@ class GuardUpkeep:
         self._guard_seen_at = parts.clock.monotonic()  # or when that was last unknown
         self._told: tuple[Knowledge, str | None] | None = None
         self._chain: Chain = ()
+        self._is_judged = False
 
     async def read_active_site(self) -> ActiveSite:
         """A `ReadActiveSite` that remembers its answer."""
@@ -59,14 +80,19 @@ class GuardUpkeep:
 
     def judged(self, judgement: Judgement) -> None:
         """Pass the DRaaS server's judgement of its primary on to the guard's folder and to the monitoring."""
-        settings, standing = self._parts.settings, judgement.standing
-        self._chain = judgement.chain
-        self._feed.not_production = (
-            standing_reason(standing, judgement.leader, settings) if standing.needs_person else None
-        )
-        active, role = self._active or ActiveSite("", None), standing.role if standing.needs_person else None
-        with suppress(OSError):  # the primary has the mark that counts
-            guard_files(settings).keep_role(role, active.site, active.switch, self._parts.clock.new_id())
+        self._chain, self._is_judged = judgement.chain, True
+        publish_standing(judgement, self._parts.settings, self._feed, self._active)
+
+    async def look_for_successor(self) -> None:
+        """Ask single stores for the primary's successor, for as long as the DRaaS server has not judged the primary."""
+        while True:
+            await self._parts.clock.sleep(_SUCCESSOR_INTERVAL_S)
+            if self._is_judged:
+                return
+            judgement = await judge_despite(too_few_stores(), self._parts)
+            if judgement is not None and not self._is_judged:
+                report_replaced(judgement, self._parts.settings, self._feed)
+                return
 
     def copy_id(self) -> str:
         """Return the id that `judged` has saved for a copy, or ""."""

@@ -98,6 +98,10 @@ class Monitors:
             await self._replace_stores(name, stack.pop_all())
         yield parts, monitor.feed
 
+    def feed(self, name: str) -> LeaderFeed:
+        """Return the feed of a system's monitor, also if its stores could not be opened."""
+        return self._systems[name].feed
+
     async def _replace_stores(self, name: str, new: AsyncExitStack | None) -> None:
         previous = self._open_stores.pop(name, None)
         if new is not None:

@@ -93,7 +93,7 @@ class OpenSystem:
 
     @asynccontextmanager
     async def use(self) -> AsyncIterator[tuple[Components, StatusMemory]]:
-        """Lend the system's open components, as `open_for_status` gives them, and its status memory.
+        """Lend the system's open components, as `open_unchecked` gives them, and its status memory.
 
         After an error that an outdated key can cause, the next use reads the keys again.
         """

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from threefold.assembly.bootstrap.components import open_unchecked
 from threefold.assembly.settings.system_files import load_system
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.protection import GRAVEST, Assessment, Protection
@@ -16,7 +17,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.operations.status.system_status import ProtectionStatus, Sites
 from threefold.storage.stores.clients import shared_clients
-from threefold.workflows.status.collector import open_for_status, read_protection
+from threefold.workflows.status.collector import read_protection
 
 _AT_ONCE: Final = 20  # systems; more would use up each other's time limits
 
@@ -27,7 +28,7 @@ async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list
 
     async def read(name: str, file: Path) -> ProtectionStatus:
         try:
-            async with places, open_for_status(load_system(name, file), opener) as parts:
+            async with places, open_unchecked(load_system(name, file), opener) as parts:
                 return await read_protection(parts)
         except ThreefoldError as error:
             return unknown_status(name, error)

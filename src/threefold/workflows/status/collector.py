@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager, closing
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import closing
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -14,13 +14,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from threefold.assembly.bootstrap.components import (
     Components,
     named_stores,
-    open_stores,
     primary_of,
 )
 from threefold.assembly.bootstrap.files_rows import coverage_of
-from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
-from threefold.assembly.settings.sections import Settings
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
@@ -31,16 +28,16 @@ from threefold.engine.health.judgement import Core
 from threefold.engine.health.loss import Loss
 from threefold.engine.health.protection import Commits, LeaderSeen
 from threefold.engine.health.stored_losses import StoredLosses
+from threefold.engine.production.judgement import too_few_stores
+from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.standing import Role, Standing
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.engine.undo.alerts.beacon import read_state
-from threefold.kernel.crypto.wrapped_keys import Opener
-from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine.run_queue import run_queue_wait_s
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.monitoring.job_checks import JobRecords
 from threefold.operations.monitoring.site_faults import ask_archiver
 from threefold.operations.monitoring.store_access import StoreAccess
@@ -77,6 +74,7 @@ from threefold.workflows.status.memory import StatusMemory
 from threefold.workflows.status.sites import active_dsn, read_sites
 from threefold.workflows.status.standing import (
     or_remembered,
+    read_despite,
     read_standing,
     with_only_here,
     with_open_fork,
@@ -138,19 +136,6 @@ async def read_again(parts: Components, memory: StatusMemory) -> ProtectionStatu
     return await _Queries(parts, 0.0, memory).run(recognises=True)
 
 
-@asynccontextmanager
-async def open_for_status(
-    settings: Settings, opener: Opener | None, ask: Callable[[], Opener | None] = lambda: None
-) -> AsyncIterator[Components]:
-    """Open a system like `open_parts`, but neither write nor wait for the membership. Raises as `load_keyring`."""
-    async with open_stores(settings) as (all_stores, health, clock):
-        named = named_stores(settings)
-        without_joining = {name: store for name, store in all_stores.items() if name != named.joining}
-        keyring = await load_keyring(settings, without_joining, clock, opener=opener, ask=ask)
-        recorder = TrafficRecorder("status", all_stores, health, keyring, clock)
-        yield Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores)
-
-
 class _Queries:
     """The queries for one status. They share a deadline."""
 
@@ -163,13 +148,43 @@ class _Queries:
         self._clock = parts.clock
         self._points_task: asyncio.Task[RecoveryPoints | ThreefoldError] | None = None
         self._watcher_task: asyncio.Task[WatchSeen] | None = None
+        self._obstacle: ThreefoldError | None = None  # why the machine of a replaced primary cannot use the stores
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
         self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - used_s)
 
     async def run(
         self, note: Callable[[str], None] | None = None, *, recognises: bool = False, searches: bool = True
     ) -> ProtectionStatus:
-        """Measure the protection. With ``note``, also start the reads for `recovery_points` and `watcher`."""
+        """Measure the protection. With ``note``, also start the reads for `recovery_points` and `watcher`.
+
+        Raises Refused or BadInput for outdated settings or keys, unless they are those of a replaced primary.
+        """
+        try:
+            return await self._measure(note, recognises=recognises, searches=searches)
+        except (Refused, BadInput) as error:
+            if (status := await self._of_old_machine(error)) is None:
+                raise
+            self._obstacle = error
+            return status
+
+    async def _of_old_machine(self, obstacle: ThreefoldError) -> ProtectionStatus | None:
+        """Describe a replaced primary whose machine cannot use the stores. Returns None for any other primary."""
+        settings, dsn = self._settings, self._memory.dsn or self._settings.system.dsn
+        seen = await with_only_here(await read_despite(obstacle, self._parts, dsn), self._parts, dsn)
+        if not (seen := or_remembered(seen, settings)).reasons:
+            return None
+        self._deadline = self._clock.monotonic() + _TOTAL_TIMEOUT_S
+        commits = commits_seen(await self._query_primary(dsn), None, None, sync=settings.system.durability == "sync")
+        sites = Sites(None, Switches(), {}, {}, obstacle.message)
+        status = ProtectionStatus(
+            settings.system.name, settings.system.site, self._clock.now(), UNJUDGED, sites, commits=commits
+        )
+        return with_standing(concluded(status, Core(commits), (), ApplicationsSeen(), settings, recognises=False), seen)
+
+    async def _measure(
+        self, note: Callable[[str], None] | None, *, recognises: bool, searches: bool
+    ) -> ProtectionStatus:
+        """Do the work of `run` with the members."""
         memory, recent, system = self._memory, self._memory.recent, self._settings.system
         expected_dsn = memory.dsn or system.dsn
         query, source, hosts = self._ask_site(expected_dsn)
@@ -198,7 +213,7 @@ class _Queries:
             source.cancel()
             query, source, hosts = self._ask_site(dsn)
         primary = await query
-        standing = asyncio.create_task(self._read_standing(dsn, primary, leader)) if has_quorum else None
+        standing = asyncio.create_task(self._read_standing(dsn, primary, leader, answers, has_quorum))
         checked = asyncio.create_task(self._check(dsn, primary, leader, drills, damage)) if searches else None
         applications = asyncio.create_task(self._recognise(dsn, searches and isinstance(primary, PrimaryAnswer)))
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
@@ -222,12 +237,14 @@ class _Queries:
         status = replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
         status = replace(status, stored_files=sizes, stored_sets=stored)
         status = concluded(status, core, [*findings, *archiver], found, self._settings, recognises=recognises)
-        return with_standing(status, await standing) if standing else status
+        return with_standing(status, await standing)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
         """Await the recovery points, or return the error. ``extend_deadline`` allows more time for a long log."""
         if extend_deadline:
             self._deadline = self._clock.monotonic() + _LOG_TIMEOUT_S
+        if self._obstacle is not None:
+            return self._obstacle
         if self._points_task is None:
             reason = "; ".join(self._silent)
             return Unavailable(f"too few stores answer: 2 of 3 must ({reason})", hint="run `threefold store status`")
@@ -236,7 +253,7 @@ class _Queries:
 
     async def watcher(self) -> WatchSeen:
         """The beacon of `threefold records watch`."""
-        unknown = Unavailable("too few stores answer")
+        unknown = self._obstacle or too_few_stores()
         return unknown if self._watcher_task is None else await self._before_deadline(self._watcher_task, unknown)
 
     def _ask_site(
@@ -357,14 +374,34 @@ class _Queries:
         self._watcher_task = asyncio.create_task(self._read_watcher())
 
     async def _read_standing(
-        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
+        self,
+        dsn: str,
+        primary: PrimaryAnswer | ThreefoldError,
+        leader: LeaderStatus | None,
+        answers: Mapping[str, object],
+        has_quorum: bool,
     ) -> StandingSeen:
-        seen = await self._before_deadline(read_standing(self._parts, dsn, primary, leader), StandingSeen())
+        """Judge the primary. If two stores do not decide that in time, ask those that have answered for a successor."""
+        seen = (
+            await self._before_deadline(read_standing(self._parts, dsn, primary, leader), None) if has_quorum else None
+        )
+        if seen is None:
+            answering = {
+                name: each for name, each in self._all_stores.items() if not isinstance(answers[name], Unknown)
+            }
+            parts = replace(self._parts, all_stores=answering)
+            is_up = isinstance(primary, PrimaryAnswer)
+            seen = await read_despite(too_few_stores(), parts, dsn) if is_up else StandingSeen()
         if seen.standing in {Standing(Role.PRODUCTION), Standing(Role.COPY)}:
-            stored = StoredFork(self._parts.stores, self._parts.keyring, self._clock)
-            fork = await self._before_deadline(self._memory.recent.get("fork", stored.read_open, lambda _: True), None)
-            return with_open_fork(seen, fork, self._settings)
+            fork = self._memory.recent.get("fork", self._read_fork, lambda found: not isinstance(found, ThreefoldError))
+            return with_open_fork(seen, await self._before_deadline(fork, too_few_stores()), self._settings)
         return or_remembered(await with_only_here(seen, self._parts, dsn), self._settings)
+
+    async def _read_fork(self) -> OpenFork | ThreefoldError | None:
+        try:
+            return await StoredFork(self._parts.stores, self._parts.keyring, self._clock).read_open()
+        except ThreefoldError as error:
+            return error
 
     async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:
         stored = StoredLosses(self._parts.stores, self._parts.keyring, self._clock)

@@ -21,7 +21,7 @@ from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import ThreefoldError
 from threefold.operations.status.standing import StandingSeen, only_here_reason, original_reason
 from threefold.operations.status.system_status import ProtectionStatus
-from threefold.workflows.production import open_fork_hint, standing_reason
+from threefold.workflows.production import judge_despite, open_fork_hint, standing_reason
 
 _COUNT_TIMEOUT_S = 20.0
 
@@ -37,12 +37,21 @@ async def read_standing(
         return StandingSeen(Standing(Role.PRODUCTION))
     try:
         judgement = await judge_primary(primary_of(parts.settings, dsn), parts.stores, parts.keyring, parts.clock)
-    except ThreefoldError:
-        return StandingSeen()
+    except ThreefoldError as error:
+        return await read_despite(error, parts, dsn)
     standing = judgement.standing
     if standing.needs_person:
         return StandingSeen(standing, (standing_reason(standing, judgement.leader, parts.settings),))
     return StandingSeen(None if judgement.contested and standing.role is Role.PRODUCTION else standing)
+
+
+async def read_despite(obstacle: ThreefoldError, parts: Components, dsn: str) -> StandingSeen:
+    """Find out whether the primary is replaced, although the ``obstacle`` keeps this machine from using the stores."""
+    if (judgement := await judge_despite(obstacle, parts, primary_of(parts.settings, dsn))) is None:
+        return StandingSeen()
+    return StandingSeen(
+        judgement.standing, (standing_reason(judgement.standing, None, parts.settings),), obstacle=obstacle
+    )
 
 
 def or_remembered(seen: StandingSeen, settings: Settings) -> StandingSeen:
@@ -53,8 +62,14 @@ def or_remembered(seen: StandingSeen, settings: Settings) -> StandingSeen:
     return StandingSeen(Standing(role), (standing_reason(Standing(role), None, settings),))
 
 
-def with_open_fork(seen: StandingSeen, fork: OpenFork | None, settings: Settings) -> StandingSeen:
-    """Add an open fork to the standing of production, with the command that decides it, or to that of its copy."""
+def with_open_fork(seen: StandingSeen, fork: OpenFork | ThreefoldError | None, settings: Settings) -> StandingSeen:
+    """Add an open fork to the standing of production, with the command that decides it, or to that of its copy.
+
+    ``fork`` is an error if the stores have not shown whether there is one.
+    """
+    if isinstance(fork, ThreefoldError):
+        return seen
+    seen = replace(seen, knows_fork=True)
     if fork is None:
         return seen
     if seen.standing == Standing(Role.COPY):
@@ -67,8 +82,8 @@ async def with_only_here(seen: StandingSeen, parts: Components, dsn: str) -> Sta
     """Add to the standing of a replaced primary which commits exist only there."""
     if seen.standing is None or seen.standing.role is not Role.REPLACED:
         return seen
-    count = await _count(primary_of(parts.settings, dsn), seen.standing, parts)
-    return replace(seen, only_here=count, reasons=(*seen.reasons, only_here_reason(count)))
+    count = await _count(primary_of(parts.settings, dsn), seen, parts)
+    return replace(seen, only_here=count, reasons=(*seen.reasons, only_here_reason(count, seen.obstacle)))
 
 
 def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionStatus:
@@ -81,12 +96,14 @@ def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionSta
     return replace(status, standing=seen, assessment=alone, database=alone, files=())
 
 
-async def _count(primary: PrimaryAddress, standing: Standing, parts: Components) -> LossCount | None:
+async def _count(primary: PrimaryAddress, seen: StandingSeen, parts: Components) -> LossCount | None:
     """Count the commits that only this replaced primary has, or return None if that fails."""
-    from threefold.engine.undo.losses.on_primary import count_unstored  # noqa: PLC0415 - only on a replaced site
+    from threefold.engine.undo.losses import on_primary  # noqa: PLC0415 - only on a replaced site
 
-    if standing.by is not None:
+    if by := seen.standing and seen.standing.by:
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_COUNT_TIMEOUT_S):
-                return await count_unstored(primary, standing.by, parts.stores, parts.keyring, parts.clock)
+                if seen.obstacle is not None:
+                    return await on_primary.count_after_succession(primary, by, parts.clock)
+                return await on_primary.count_unstored(primary, by, parts.stores, parts.keyring, parts.clock)
     return None

@@ -5,7 +5,8 @@ clones and replicas share it. One title is in force, and a succession on two sto
 
 - **one history**: the stores confirm only for a server with the title in force, unless a promotion has deposed it.
 - **unasked**: without a person, only a recovery succeeds production, and only if nothing was confirmed since it read.
-- **replaced**: a guard that has read the stores after its server's replacement does not confirm.
+- **replaced**: a guard that has read the stores after its server's replacement does not confirm. One store that
+  has the succession is enough.
 - **copy**: a server that knows that it is a copy begins no epoch, unless a person chooses it.
 - **files**: a files agent begins to write only on the postmaster for which the beacon's epoch began.
 - **stopped**: the guard of the server that the log follows stays ready to confirm.
@@ -34,6 +35,7 @@ class Checker:
         self.violations: list[str] = []
         self.causes: Counter[str] = Counter()
         self.title = FIRST_TITLE
+        self.title_record = ("", b"")  # the key and the object of the succession that has put the title in force
         self.production: Machine | None = None
         self.confirmed: set[str] = set()
         self.postmasters: dict[int, str] = {}  # by the epochs that have begun for them
@@ -88,6 +90,7 @@ class Checker:
             self._check_unasked(machine, disk, in_flight)
         self._former_titles |= {self.title, *disk.titles}
         self.title = choices[-1] if record.cause == Cause.TAKE_OVER and choices else disk.server
+        self.title_record = key, body
         self.production = machine
         self._successor = disk.server, disk.timeline
         self._timeline = 0

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from itertools import count
 
+import pytest
+
 from tests.system.simulation.production.machine import Machine
 from tests.system.simulation.production.run import ProductionRun, Story
 from tests.system.simulation.production.standbys import ask_guard
 from tests.system.simulation.production.stores import LONGEST_DELAY_S
+from threefold.kernel.errors import Unavailable
 
 
 async def old_machine_is_back(run: ProductionRun, first: Machine) -> None:
@@ -17,6 +20,38 @@ async def old_machine_is_back(run: ProductionRun, first: Machine) -> None:
     await run.expect_undisturbed(recovered, first)
     await _take_over(run, first)
     await run.expect_undisturbed(first, clone)
+
+
+async def one_store_answers(run: ProductionRun, first: Machine) -> None:
+    """The old machine reaches only one store. Later it is production again, and that store misses the take-over."""
+    await _disaster(run, first)
+    first.line.cut = {"S2", "S3"}
+    await _ask_guard_without_quorum(run, run.sites.boot(first))
+    first.line.cut = {"S1"}
+    await _take_over(run, first)
+    first.line.cut = {"S2", "S3"}
+    await _ask_guard_without_quorum(run, first)
+
+
+async def record_that_lost(run: ProductionRun, first: Machine) -> None:
+    """A successor's record has lost its number to production, and is on the only store that answers."""
+    sites = run.sites
+    sites.switch_off(first)
+    sites.stores.create_s = LONGEST_DELAY_S
+    recovered = sites.boot(await sites.recover())
+    await run.advance()
+    sites.switch_off(recovered)
+    sites.stores.create_s = 0
+    first.line.cut = {"S1"}
+    await run.expect_production(sites.boot(first), "resumes")
+    await run.advance(LONGEST_DELAY_S)
+    first.line.cut = {"S2", "S3"}
+    await _ask_guard_without_quorum(run, first)
+
+
+async def _ask_guard_without_quorum(run: ProductionRun, machine: Machine) -> None:
+    with pytest.raises(Unavailable):
+        await ask_guard(machine, run.sites.log, run.checker, run.sites.clock)
 
 
 async def clone_and_rehearsal(run: ProductionRun, first: Machine) -> None:
@@ -115,6 +150,8 @@ async def _take_over(run: ProductionRun, machine: Machine) -> None:
 
 STORIES: tuple[Story, ...] = (
     old_machine_is_back,
+    one_store_answers,
+    record_that_lost,
     clone_and_rehearsal,
     late_record,
     stalled_successor,

@@ -10,9 +10,9 @@ from tests.system.simulation.production import sites
 from tests.system.simulation.protocol_faults.patching import patched
 from threefold.engine.files.storing import primary_link
 from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.production import standing
+from threefold.engine.production import standing, stored_chain
 from threefold.engine.production.standing import Role, Standing
-from threefold.engine.production.succession import next_choice
+from threefold.engine.production.succession import completed, next_choice
 from threefold.engine.protect.production_gate import ProductionGate
 
 
@@ -85,6 +85,14 @@ def relies_on_a_mark_under_patroni() -> Any:
 
 def guard_ignores_the_chain() -> Any:
     return patch.object(Knowledge, "standing", lambda *_: Standing(Role.PRODUCTION))
+
+
+def guard_needs_two_stores() -> Any:
+    return patch.object(stored_chain, "records_on", AsyncMock(return_value=[]))
+
+
+def guard_prefers_a_single_store() -> Any:
+    return patch.object(Knowledge, "successions", property(lambda known: completed((), (*known.chain, *known.heard))))
 
 
 def files_agent_compares_only_the_wal() -> Any:

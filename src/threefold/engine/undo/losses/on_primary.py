@@ -19,7 +19,8 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.replication.connection import Identity, ReplicationLink
+from threefold.postgres.wal.layout import parse_size
 from threefold.storage.quorum.parts import line_of
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores.store import ObjectStore
@@ -49,13 +50,30 @@ async def count_unstored(
     in_log = b"".join([data async for *_, data in read_wal(stores, keyring, clock, extent, start=begin, end=stored)])
     if in_log != await wal_of_primary(link.dsn, clock, begin, stored, identity.timeline):
         raise NotFound(_OTHER_WAL)
+    return await _count(link.dsn, identity, stored, segment_bytes, clock)
+
+
+async def count_after_succession(primary: PrimaryAddress, by: Succession, clock: Clock) -> LossCount:
+    """Count like `count_unstored`, but without the stores. Raises ThreefoldError.
+
+    The result is a lower bound: only the log can show that the primary has not left it earlier, as a clone does.
+    """
+    async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
+        identity, segment_bytes = await link.identify(), parse_size(await link.show("wal_segment_size"))
+    if identity.timeline != by.replaced_timeline or identity.flushed < by.end:
+        raise NotFound(_OTHER_WAL)
+    return replace(await _count(link.dsn, identity, Lsn(by.end), segment_bytes, clock), exact=False)
+
+
+async def _count(dsn: str, identity: Identity, stored: Lsn, segment_bytes: int, clock: Clock) -> LossCount:
+    """Count the transactions in the primary's WAL after the position ``stored``."""
     start = stored - stored % segment_bytes  # transactions may have begun earlier
-    tally = LossTally(await read_names(lambda: link.dsn), start, Fork(stored))
+    tally = LossTally(await read_names(lambda: dsn), start, Fork(stored))
     position = tally.seek(int(start), segment_bytes)
     until = clock.monotonic() + _MAX_SECONDS
     while position < identity.flushed and clock.monotonic() < until:
         end = min(position + _PIECE_BYTES, identity.flushed)
-        wal = await wal_of_primary(link.dsn, clock, Lsn(position), Lsn(end), identity.timeline)
+        wal = await wal_of_primary(dsn, clock, Lsn(position), Lsn(end), identity.timeline)
         await asyncio.to_thread(tally.feed, wal)
         position = end
     return replace(tally.result(), exact=identity.flushed <= position)
