@@ -43,12 +43,12 @@ STARTS = (
     (CONTAINERS, "tests/system/containers/test_package.py::test_the_r"),
     (CONTAINERS, "tests/system/containers/test_u"),
     (SCENARIOS, ""),  # and the quick tests that `make test` leaves out
-    (SLOW, "tests/crm/exchange"),
-    (SLOW, "tests/engine/protect/test_st"),
-    (SLOW, "tests/operations/offsite_plan"),
-    (SLOW, "tests/project/invariants"),
-    (SLOW, "tests/system/acceptance/test_sftp"),
-    (SLOW, "tests/system/life"),
+    (SLOW, "tests/crm/mail_in"),
+    (SLOW, "tests/engine/recover/test_fa"),
+    (SLOW, "tests/operations/upkeep"),
+    (SLOW, "tests/service"),
+    (SLOW, "tests/system/applications"),
+    (SLOW, "tests/system/life/test_lives.py::test_the_promises_hold_after_every_step[e"),
 )
 
 
