@@ -110,6 +110,8 @@ async def test_a_leader_that_starts_later_notices_it(rented: Rented) -> None:
     await env.whole()
     protecting.kill()
     await rented.roll_back("S1")
+    await env.run("check").ended()
+    assert isinstance(await rented.format_of("S1"), bytes), "`check` changes nothing in the log"
     protecting = await env.protect()
     assert protecting.output.index(SET_BACK) < protecting.output.index('"leading"')
     await protecting.wait_for_output("store votes again")
@@ -117,7 +119,8 @@ async def test_a_leader_that_starts_later_notices_it(rented: Rented) -> None:
     assert any(key.startswith("snapshots/") for key in await env.objects("S1"))
 
 
-async def test_the_protection_returns_although_the_other_server_is_lost(rented: Rented) -> None:
+@pytest.mark.parametrize("is_lost_first", [True, False])
+async def test_the_protection_returns_although_the_other_server_is_lost(rented: Rented, is_lost_first: bool) -> None:
     env = rented.env
     protecting = await env.protect()
     async with commit_clients(env) as clients:
@@ -125,9 +128,13 @@ async def test_the_protection_returns_although_the_other_server_is_lost(rented: 
         await env.whole()
         await env.done("snapshot")
         await clients.progress(50)
-        rented.servers["S2"].kill()
+        if is_lost_first:
+            rented.servers["S2"].kill()
         await rented.roll_back("S1")
         await protecting.wait_for_output(SET_BACK)
+        if not is_lost_first:
+            await until(lambda: not (rented.servers["S1"].folder / "crm" / FORMAT).exists(), "S1 without its vote")
+            rented.servers["S2"].kill()
         await protecting.wait_for_output("store votes again")
         await clients.progress(50)
         assert any(key.startswith("snapshots/") for key in await env.objects("S1"))

@@ -12,6 +12,7 @@ from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, Ep
 from tests.support.waiting import outlast
 from threefold.engine.health import rollbacks
 from threefold.storage.quorum.object_keys import FORMAT, slot_key
+from threefold.storage.quorum.receipts import rollback_reason
 from threefold.storage.quorum.trim import trim
 from threefold.storage.stores.store import Unknown, Unreadable
 
@@ -50,7 +51,7 @@ class System(StoredData):
             return beacon
 
         monkeypatch.setattr(rollbacks, "read_leader", read_leader)
-        return await rollbacks.find_rollbacks(stores or self.stores, KEYRING, CLOCK)
+        return await rollbacks.read_voters(stores or self.stores, KEYRING, CLOCK)
 
 
 @pytest.fixture
@@ -119,15 +120,30 @@ async def test_a_trim_keeps_the_receipt_of_a_store_that_lags(here):
 @pytest.mark.parametrize("names", [NAMES, ("S2", "S3", "S1")])
 async def test_a_beacon_shows_the_roll_back_under_any_name(here, names, monkeypatch):
     here.stores["S1"].restart(here.image)
-    shown = await here.find(here.beacon(), monkeypatch, dict(zip(names, here.stores.values(), strict=True)))
-    assert (shown.lacking, shown.intact) == ({names[0]: slot_key(1, 2)}, set(names[1:]))
+    found = await here.find(here.beacon(), monkeypatch, dict(zip(names, here.stores.values(), strict=True)))
+    assert found.rolled_back == {names[0]: rollback_reason(slot_key(1, 2))}
+    assert found.members.keys() == set(names[1:])
 
 
-async def test_a_silent_or_emptied_store_is_neither_intact_nor_rolled_back(here, monkeypatch):
+async def test_the_beacon_of_an_earlier_epoch_shows_it_too(here, monkeypatch):
+    beacon = here.beacon()
+    await (await EpochWriter({name: here.stores[name] for name in ("S2", "S3")}).begin()).end()
+    here.stores["S1"].restart(here.image)
+    assert (await here.find(beacon, monkeypatch)).members.keys() == {"S2", "S3"}
+
+
+async def test_it_keeps_its_vote_if_the_others_are_no_quorum(here, monkeypatch):
+    here.stores["S1"].restart(here.image)
+    here.stores["S2"].failure = Unknown("time-out")
+    found = await here.find(here.beacon(), monkeypatch)
+    assert (found.members.keys(), found.rolled_back.keys()) == ({"S1", "S3"}, {"S1"})
+
+
+async def test_a_silent_or_emptied_store_is_not_rolled_back(here, monkeypatch):
     del here.stores["S1"].objects[FORMAT]
     here.stores["S2"].failure = Unknown("time-out")
-    shown = await here.find(here.beacon(), monkeypatch)
-    assert (shown.lacking, shown.intact) == ({}, {"S3"})
+    found = await here.find(here.beacon(), monkeypatch)
+    assert (found.rolled_back, found.members.keys()) == ({}, {"S3"})
 
 
 @pytest.mark.parametrize("by_next_leader", [False, True])
@@ -139,8 +155,8 @@ async def test_a_trim_after_the_beacon_is_no_roll_back(here, by_next_leader, mon
     await here.write(here.leading, 2 * SEGMENT)
     await here.leading.trim()
     assert slot_key(1, 2) not in here.stores["S1"].objects
-    shown = await here.find(beacon, monkeypatch)
-    assert (shown.lacking, shown.intact) == ({}, set(NAMES))
+    found = await here.find(beacon, monkeypatch)
+    assert (found.rolled_back, found.members.keys()) == ({}, set(NAMES))
 
 
 async def test_a_segment_shows_the_roll_back_when_the_last_entry_may_be_trimmed(here, monkeypatch):
@@ -149,4 +165,4 @@ async def test_a_segment_shows_the_roll_back_when_the_last_entry_may_be_trimmed(
     await here.write(here.leading, 2 * SEGMENT)
     await here.leading.trim()
     here.stores["S1"].restart(here.image)
-    assert (await here.find(beacon, monkeypatch)).lacking["S1"].startswith("wal/")
+    assert "it lacks wal/" in (await here.find(beacon, monkeypatch)).rolled_back["S1"]

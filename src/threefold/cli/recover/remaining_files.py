@@ -18,12 +18,18 @@ from threefold.engine.recover.files.file_sets import FilesRequest
 from threefold.engine.recover.folder.marker import read_marker
 from threefold.engine.recover.folder.writing import disk_errors
 from threefold.engine.recover.machine.first_checks import sole_recovery
+from threefold.workflows.disaster.rolled_back import without_rolled_back
 
 
 async def continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
     """Finish the files of an earlier run. Raises Refused afterwards if that recovery may be outdated."""
     folder = wanted.data_dir.absolute()
-    async with given.open("recover") as parts:
+    async with (
+        given.open("recover") as opened,
+        without_rolled_back(opened, given.from_store, is_latest=False) as (parts, store_notes),
+    ):
+        for note in store_notes:
+            given.output.warn(note)
         with sole_recovery(folder):
             with disk_errors(folder):
                 continuation = await check_continuation(given, parts, folder)

@@ -1,55 +1,57 @@
-"""Finds the stores that were set back to an older state while no leader was connected to them.
+"""Finds the stores that vote, without those that were set back to an older state while no leader watched them.
 
 The leader's beacon has each store's receipts (storage/quorum/receipts.py). A store that was set back has an old beacon,
-so the newest beacon of the other stores shows what it lacks.
+so the newest beacon of the other stores shows what it lacks. This module only reads.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 
-from threefold.engine.health.beacon import read_leader
+from threefold.engine.health.beacon import LeaderStatus, read_leader
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
 from threefold.storage.quorum.driver import Driver
-from threefold.storage.quorum.receipts import Shown, may_be_deleted, read_receipts
+from threefold.storage.quorum.receipts import may_be_deleted, read_receipts, rollback_reason
 from threefold.storage.quorum.recovery_reader import read_extent
 from threefold.storage.quorum.slot_view import Keep
-from threefold.storage.quorum.store_status import read_store_statuses
+from threefold.storage.quorum.store_status import StoreStatuses, read_store_statuses, with_rollbacks
 from threefold.storage.stores.store import ObjectStore
 
-_UNKNOWN = Shown(frozenset(), {})
 
+async def read_voters(stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> StoreStatuses:
+    """Return the status of each store, after those that vote have shown what they confirmed to the last leader.
 
-async def find_rollbacks(stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> Shown:
-    """Return which stores have kept what they confirmed to the last leader, and which have not. Only reads.
-
-    Nothing is known without a beacon that has receipts, or if the log cannot be read. The caller's own reads then
+    No roll-back is found without a beacon that has receipts, or if the log cannot be read. The caller's own reads then
     report the cause.
     """
-    try:
-        return await _find(stores, keyring, clock)
-    except ThreefoldError:
-        return _UNKNOWN
-
-
-async def _find(stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> Shown:
-    """Ask the stores for the receipts of the newest beacon. Raises the errors of reading the beacon and the log."""
     driver = Driver(stores, clock)
-    leader, statuses = await asyncio.gather(
-        read_leader(stores, keyring), driver.run(read_store_statuses(tuple(stores)))
-    )
+    reading = driver.run(read_store_statuses(tuple(stores)))
+    statuses, leader = await asyncio.gather(reading, _last_leader(stores, keyring))
     if leader is None or not leader.receipts:
-        return _UNKNOWN
+        return statuses
     receipts = {name: leader.receipts.get(each.incarnation, ()) for name, each in statuses.members.items()}
-    shown = await driver.run(read_receipts({name: receipts.get(name, ()) for name in stores}))
+    shown = await driver.run(read_receipts(receipts))
     if not shown.lacking:
-        return shown
+        return statuses
+
+    # A store that was too slow may be the only one with the last commits, so it gets its whole time limit.
+    statuses = await driver.run(read_store_statuses(tuple(stores), waits_for_all=True))
 
     # The log is read after the receipts, so that it shows each trim that can explain a missing one.
-    extent = await read_extent(stores, keyring, clock, hurried=True, keeps=Keep.HEADER)
-    trimmed = {name for name, key in shown.lacking.items() if may_be_deleted(key, leader.epoch, extent.found)}
-    lacking = {name: key for name, key in shown.lacking.items() if name not in trimmed}
-    return Shown(shown.intact | trimmed, lacking)
+    try:
+        extent = await read_extent(stores, keyring, clock, hurried=True, keeps=Keep.HEADER)
+    except ThreefoldError:
+        return statuses
+    lost = {name: key for name, key in shown.lacking.items() if not may_be_deleted(key, leader.epoch, extent.found)}
+    return with_rollbacks(statuses, {name: rollback_reason(key) for name, key in lost.items()})
+
+
+async def _last_leader(stores: Mapping[str, ObjectStore], keyring: Keyring) -> LeaderStatus | None:
+    """Return the newest beacon of a leader, or None if none can be read."""
+    with suppress(ThreefoldError):
+        return await read_leader(stores, keyring)
+    return None

@@ -49,7 +49,7 @@ from threefold.engine.protect.admission import Admission
 from threefold.engine.protect.comparison import Comparison, compare, history_file, same_lineage, wal_of_primary
 from threefold.engine.protect.continuity import Continuation, NewPart
 from threefold.engine.protect.deployment import Deployment
-from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.log_init import Log, revoke
 from threefold.engine.protect.production_gate import ComparedLog, ProductionGate
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -198,6 +198,7 @@ class Candidate:
         Raises SiteChangedError, Fenced, Refused or Unavailable if the epoch cannot begin.
         """
         cached = self._cache.count
+        await self._revoke_rolled_back()
         # The checks follow the fence. Before it, the old leader could still append, or a switch be ordered, unnoticed.
         purpose = self._gate.announce()
         epoch, found = await checked_fence(
@@ -231,6 +232,13 @@ class Candidate:
             new_part=new_part,
             dsn=self._link.dsn,
         )
+
+    async def _revoke_rolled_back(self) -> None:
+        """Take the vote from a store that was set back, before this leader's beacon replaces the proof of that."""
+        for name, reason in self._log.rolled_back.items():
+            self._report("store lost", level="error", store=name, reason=reason)
+            if name not in self._log.members:
+                await revoke(self._stores[name])
 
     async def _check_primary(self, found: LogState | None) -> tuple[LogState | None, Continuation | NewPart | None]:
         """Compare the primary with the log as the take-over has ``found`` it, and check that it may lead.

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from threefold.engine.health.active_site import ReadActiveSite
+from threefold.engine.health.rollbacks import read_voters
 from threefold.engine.protect.comparison import HeldBack
 from threefold.engine.protect.replica import Replica, check_history, check_system
 from threefold.kernel.clock import Clock
@@ -50,7 +51,7 @@ from threefold.storage.quorum.recovery_reader import (
 )
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import log_after_start, opening, start
-from threefold.storage.quorum.store_status import Format, read_store_statuses
+from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore
 
@@ -161,7 +162,7 @@ class _Fence:
         deps, named = self._deps, tuple(self._deps.stores)
         membership = await self._driver.run(newest_announcement(named, deps.keyring), timeout_s=READ_TIMEOUT_S)
         voters = ConfiguredStores(named).known(membership) if membership.generation else named
-        statuses = await self._driver.run(read_store_statuses(voters), timeout_s=READ_TIMEOUT_S)
+        statuses = await read_voters({name: deps.stores[name] for name in voters}, deps.keyring, deps.clock)
         log = agreed_format(statuses, deps.keyring, QUORUM)
         incarnations = {name: each.incarnation for name, each in statuses.members.items()}
         scope = Scope(

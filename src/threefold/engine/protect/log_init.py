@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import combinations
 
-from threefold.engine.health.rollbacks import find_rollbacks
+from threefold.engine.health.rollbacks import read_voters
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
@@ -24,7 +24,6 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.storage.quorum.receipts import rollback_reason
 from threefold.storage.quorum.recovery_reader import agreed_format
 from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
 from threefold.storage.stores.confirm import KeyTaken, create_confirmed
@@ -66,27 +65,16 @@ async def open_or_create_log(
 ) -> Log:
     """Find the log in the stores and which stores vote. If there is no log and ``new`` is given, create it first.
 
-    A store that was set back to an older state loses its vote, if the other two have kept their data. Otherwise the log
-    cannot go on without it. Raises Refused or Unavailable, and BadInput if the log has another master key.
+    Raises Refused or Unavailable, and BadInput if the log has another master key.
     """
-    driver = Driver(stores, clock)
-    reading = driver.run(read_store_statuses(tuple(stores)))
-    statuses, shown = await asyncio.gather(reading, find_rollbacks(stores, keyring, clock))
-    rolled_back = {name: rollback_reason(key) for name, key in shown.lacking.items()}
-    for name, reason in rolled_back.items():
-        report("store lost", level="error", store=name, reason=reason)
-        if shown.has_quorum:
-            await revoke(stores[name])
+    statuses = await read_voters(stores, keyring, clock)
     if new and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
         await _create_log(stores, statuses, keyring, clock, report, new)
-        statuses = await driver.run(read_store_statuses(tuple(stores)))
-    if shown.has_quorum:
-        members = {name: each for name, each in statuses.members.items() if name not in rolled_back}
-        statuses = replace(statuses, members=members)
+        statuses = await Driver(stores, clock).run(read_store_statuses(tuple(stores)))
     agreed = agreed_format(statuses, keyring, QUORUM)
     await _key_can_be_recovered(stores, keyring)
     incarnations = {name: each.incarnation for name, each in statuses.members.items()}
-    return Log(agreed, tuple(statuses.members), statuses.silent, incarnations, membership, rolled_back)
+    return Log(agreed, tuple(statuses.members), statuses.silent, incarnations, membership, statuses.rolled_back)
 
 
 async def _key_can_be_recovered(stores: Mapping[str, ObjectStore], keyring: Keyring) -> None:

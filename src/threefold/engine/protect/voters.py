@@ -6,7 +6,7 @@ another store can vote.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 
 from threefold.engine.health.beacon import StoreLine
@@ -55,6 +55,7 @@ class Voters:
         self._filling = ""
         self._away: set[str] = set()  # stores that did not answer for a while: may also lack objects of other writers
         self._lost = {name: why for name, why in self._log.rolled_back.items() if name not in self._log.members}
+        self._set_back = set(self._lost)  # the lost stores that were set back to an older state, and not emptied
         self._gate = epoch.writer.gate
         self._maybe_misread: set[str] = set()  # lost stores that sent a wrong format object, and did not lack it
         self._refused: set[str] = set()  # stores that this epoch does not try to admit again
@@ -238,7 +239,7 @@ class Voters:
         # The same query as at the start of an epoch: a store that is too slow for it would end one epoch after another.
         seen = await self._epoch.driver.run(read_store_statuses(tuple(self._deps.stores)))
         found = seen.members.get(name)
-        if found is not None and (name in self._gate.rolled_back or name in self._log.rolled_back):
+        if found is not None and (name in self._gate.rolled_back or name in self._set_back):
             may_vote = self._is_ours(name, found) and await self._prepare_rolled_back(name)
         elif found is not None:
             may_vote = await self._prepare_returning(name, found)
@@ -271,7 +272,11 @@ class Voters:
         If the other two stores have kept their data, it loses its ``format`` object, and is treated as emptied from the
         next round on. Otherwise it keeps that object, because a log with a single voting store could never go on. It
         then votes again when it has all that the remaining store can give.
+
+        Raises Fenced if a newer leader has begun, because its trim also removes receipts.
         """
+        await self._epoch.look_for_newer()
+        self._set_back.add(name)
         if key := self._gate.rolled_back.get(name):
             self._note_loss(name, rollback_reason(key))
         receipts = self._appender.receipts.by_store()
@@ -281,7 +286,7 @@ class Voters:
             return False
         if not shown.intact:  # no store can fill it: those that are left go on with what they have
             return bool(shown.lacking)
-        return await self._fill(name, among=shown.intact)
+        return await self._fill(name)
 
     async def _prepare_empty(self, name: str) -> bool:
         """Fill and test a store that has no ``format`` object, give it one, and return whether it may vote.
@@ -316,15 +321,18 @@ class Voters:
         self._lost[name] = why
         self._deps.report("store may not vote", level="error", store=name, reason=why)
 
-    async def _fill(self, name: str, *, may_postpone: bool = False, among: Collection[str] | None = None) -> bool:
+    async def _fill(self, name: str, *, may_postpone: bool = False) -> bool:
         """Copy to the store ``name`` what it lacks from the other voting stores, and return whether it is complete.
 
-        With ``may_postpone``, copies that may still be on their way are left out. With ``among``, only these stores
-        have to be read.
+        With ``may_postpone``, copies that may still be on their way are left out.
         """
-        needed = self._appender.queues if among is None else among
-        others = {other: queue for other, queue in self._appender.queues.items() if other != name and other in needed}
-        sources = [self._deps.stores[other] for other, queue in others.items() if not queue.failures]
+        others = {other: queue for other, queue in self._appender.queues.items() if other != name}
+        working = {other: queue for other, queue in others.items() if not queue.failures}
+        sources = [self._deps.stores[other] for other in working]
+        # A store that was skipped may hold objects that the others lack. If it is lost, waiting for it would stop the
+        # protection for good. So a store that was only set back does with one source that has the whole log.
+        has_whole_log = any(not self._is_known_to_lack(other, queue) for other, queue in working.items())
+        has_all_sources = len(working) == len(others) or (name in self._set_back and has_whole_log)
         counts = self._epoch.counted_entries()
         self._filling = name
         try:
@@ -346,8 +354,7 @@ class Voters:
             self._filling = ""
         if done.objects:
             self._deps.report("store filled", store=name, objects=done.objects, bytes=done.bytes)
-        # Complete only if all other stores were read: one that was skipped may hold objects that the others lack.
-        return done.complete and bool(sources) and len(sources) == len(others)
+        return done.complete and bool(sources) and has_all_sources
 
     # --- status ---
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
@@ -18,8 +19,9 @@ from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import Header
 from threefold.storage.quorum.requests import Answer, Answers, FanOut, Procedure, Read
 from threefold.storage.quorum.send_queue import QueuedObject
-from threefold.storage.quorum.slot_view import GRACE_S
 from threefold.storage.stores.store import ABSENT, Unreadable
+
+_GRACE_S: Final = 1.0  # as long as a store may take to count as a member (store_status.py)
 
 
 class Receipts:
@@ -66,7 +68,7 @@ class Receipts:
 class Shown:
     """What the stores have shown of their receipts. A store that is in neither field is unknown, or does not vote."""
 
-    intact: frozenset[str]  # the voting stores that have all their receipts
+    intact: frozenset[str]  # the voting stores that lack none of their receipts
     lacking: Mapping[str, str]  # for each voting store that lacks receipts, the oldest of them
 
     @property
@@ -78,7 +80,7 @@ class Shown:
 def read_receipts(receipts: Mapping[str, Sequence[str]]) -> Procedure[Shown]:
     """Ask each store for its ``format`` object and its receipts.
 
-    Once two stores have shown everything, the third one gets only a moment.
+    Once two stores have shown everything, the third one gets `_GRACE_S` seconds.
     """
     keys = ((store, key) for store, own in receipts.items() for key in (object_keys.FORMAT, *own))
     requests = tuple(Read(store, key, 1) for store, key in keys)
@@ -91,7 +93,7 @@ def read_receipts(receipts: Mapping[str, Sequence[str]]) -> Procedure[Shown]:
         lacking = {store: key for store in voters for key in receipts[store] if found[store, key] is ABSENT}
         return Shown(frozenset(intact), lacking)
 
-    answers: Answers = yield FanOut(requests, lambda some: shown(some).has_quorum, GRACE_S)
+    answers: Answers = yield FanOut(requests, lambda some: shown(some).has_quorum, _GRACE_S)
     return shown(answers)
 
 
@@ -102,13 +104,15 @@ def exists(answer: Answer) -> bool:
 
 def may_be_deleted(key: str, epoch: int, found: LogState) -> bool:
     """Decide whether a trim or a prune may have deleted a receipt of ``epoch`` before the log was ``found`` so."""
-    if found.epoch > epoch:
+    is_finished = found.epoch > epoch
+    if is_finished and all(span.epoch != epoch for span in found.spans):  # it belongs to an earlier part of the log
         return True
-    if found.segment is None or object_keys.segment_of(key):
-        return False
+    if object_keys.segment_of(key):
+        return is_finished
     bundle = object_keys.short_bundle_of(key)
     slot = bundle[1][-1] if bundle else object_keys.last_number(key) or 0
-    return slot > 0 and (epoch, slot) < found.segment.position
+    is_covered = found.segment is not None and (epoch, slot) < found.segment.position
+    return is_covered and (slot > 0 or is_finished)
 
 
 def rollback_reason(key: str) -> str:

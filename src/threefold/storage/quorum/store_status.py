@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from threefold.kernel.errors import Damaged
 from threefold.storage.quorum import object_keys
@@ -65,27 +65,35 @@ class StoreStatuses:
     members: Mapping[str, Format]
     uninitialised: tuple[str, ...]  # the stores that answer and have no format object: new or emptied ones
     silent: Mapping[str, str]  # the reason, for each store that gave no answer or an invalid one
+    rolled_back: Mapping[str, str] = field(default_factory=dict)  # the reason, for each store in an older state
 
 
-def read_store_statuses(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
+def with_rollbacks(statuses: StoreStatuses, rolled_back: Mapping[str, str]) -> StoreStatuses:
+    """Add the stores that were set back to an older state. They stay members only if the others are no quorum."""
+    others = {name: each for name, each in statuses.members.items() if name not in rolled_back}
+    members = others if len(others) >= QUORUM else statuses.members
+    return replace(statuses, members=members, rolled_back=rolled_back)
+
+
+def read_store_statuses(stores: tuple[str, ...], *, waits_for_all: bool = False) -> Procedure[StoreStatuses]:
     """Find out which stores vote, by reading the ``format`` object of every store.
 
     If the stores name different logs, they are asked again: the object has no checksum, and a reply may have been
     damaged in transit.
     """
-    statuses = yield from _read_once(stores)
+    statuses = yield from _read_once(stores, waits_for_all)
     logs = [replace(each, incarnation="") for each in statuses.members.values()]
     if any(each != logs[0] for each in logs):
-        return (yield from _read_once(stores))
+        return (yield from _read_once(stores, waits_for_all))
     return statuses
 
 
-def _read_once(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
+def _read_once(stores: tuple[str, ...], waits_for_all: bool) -> Procedure[StoreStatuses]:
     """Read each store's ``format`` object. Once two have returned one, the others get `_GRACE_S` seconds to answer."""
 
     def has_quorum(answers: Answers) -> bool:
-        """Decide whether two stores have returned a ``format`` object."""
-        return sum(isinstance(answer, bytes) for answer in answers.values()) >= QUORUM
+        """Decide whether two stores have returned a ``format`` object, and that is enough."""
+        return not waits_for_all and sum(isinstance(answer, bytes) for answer in answers.values()) >= QUORUM
 
     answers: Answers = yield FanOut(tuple(Read(store, object_keys.FORMAT) for store in stores), has_quorum, _GRACE_S)
     return classify_stores({store: answers.get(place) for place, store in enumerate(stores)})

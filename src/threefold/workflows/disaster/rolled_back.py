@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.engine.health.rollbacks import find_rollbacks
+from threefold.engine.health.rollbacks import read_voters
 from threefold.kernel.output.notes import Doubt
 from threefold.kernel.output.words import together
 
@@ -21,21 +21,18 @@ async def without_rolled_back(
     A store that was set back is left out if the other two have kept their data. Otherwise it is read, and a recovery of
     the latest state says that commits may be missing. The store ``only``, which the user has chosen, is always read.
     """
-    if only is not None:
-        yield parts, []
-        return
-    shown = await find_rollbacks(parts.stores, parts.keyring, parts.clock)
-    if not shown.lacking:
+    statuses = None if only else await read_voters(parts.stores, parts.keyring, parts.clock)
+    if statuses is None or not statuses.rolled_back:
         yield parts, []
         return
 
-    names = sorted(shown.lacking)
+    names = sorted(statuses.rolled_back)
     fact = f"{together(names)} {'was' if len(names) == 1 else 'were'} set back to an older state"
-    if shown.has_quorum:
-        intact = {name: store for name, store in parts.stores.items() if name not in shown.lacking}
+    if statuses.members.keys().isdisjoint(names):
+        intact = {name: parts.stores[name] for name in statuses.members}
         yield replace(parts, stores=intact), [f"{fact}; the other stores are used"]
     elif is_latest:
-        reason = f"{fact}, and fewer than two stores have shown that they kept their data"
+        reason = f"{fact}, and fewer than two stores answer that have kept their data"
         yield parts, [Doubt(f"the last commits may be missing: {reason}").because(reason)]
     else:
         yield parts, [fact]

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
+from threefold.engine.health.rollbacks import read_voters
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
@@ -24,7 +25,6 @@ from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S, Extent, agreed_format
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import log_after_start, opening, start
-from threefold.storage.quorum.store_status import read_store_statuses
 from threefold.storage.stores.store import ObjectStore
 
 
@@ -50,7 +50,7 @@ async def set_fence(
     driver = Driver(stores, clock)
     membership = await driver.run(newest_announcement(tuple(stores), keyring), timeout_s=READ_TIMEOUT_S)
     voters = ConfiguredStores(tuple(stores)).known(membership) if membership.generation else tuple(stores)
-    before = await driver.run(read_store_statuses(voters), timeout_s=READ_TIMEOUT_S)
+    before = await read_voters({name: stores[name] for name in voters}, keyring, clock)
     log = agreed_format(before, keyring, QUORUM)
     incarnations = {name: each.incarnation for name, each in before.members.items()}
     scope = Scope(
