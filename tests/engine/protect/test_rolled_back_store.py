@@ -13,6 +13,7 @@ import pytest
 from tests.support.sites.protect_process import Site, commit_clients, site, until
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
+from threefold.engine.health.beacon import read_leader, sequence
 from threefold.storage.quorum.object_keys import FORMAT
 
 pytestmark = pytest.mark.slow
@@ -46,6 +47,12 @@ class Rented:
     async def format_of(self, name: str) -> object:
         async with self.env.parts() as parts:
             return await parts.stores[name].read(FORMAT)
+
+    async def has_new_beacon(self, name: str) -> bool:
+        """Returns whether the leader has reached this store again."""
+        async with self.env.parts() as parts:
+            own, other = [await read_leader({each: parts.stores[each]}, parts.keyring) for each in (name, "S2")]
+        return own is not None and other is not None and sequence(own) >= sequence(other)
 
     async def until_bundled(self) -> None:
         """Waits until the bucket has all entries, the newest ones only in a bundle, and its beacon says so."""
@@ -89,10 +96,10 @@ async def test_the_leader_notices_it_and_fills_the_store_before_it_counts(rented
         await clients.progress(50)
         before = await rented.format_of(name)
         await rented.roll_back(name)
-        await protecting.wait_for_output(SET_BACK)
-        await protecting.wait_for_output("store votes again")
+        await until(lambda: rented.has_new_beacon(name), "a beacon on the store")
         await env.whole()
-        assert await rented.format_of(name) != before
+        assert await rented.format_of(name) != before, "the store has voted without being filled"
+        assert SET_BACK in protecting.output
         await clients.progress(50)
         rented.servers["S2"].kill()
         env.destroy_primary()
