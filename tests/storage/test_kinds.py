@@ -23,8 +23,9 @@ def reference_table(first_heading: str) -> list[list[str]]:
 
 def test_the_reference_has_the_keys_of_the_table() -> None:
     documented = [key for row in reference_table("key") for key in re.findall("`([^`]+)`", row[0])]
-    assert unknown_keys(documented) == []
-    assert [form for form in FORMS if not any(has_form(key, form) for key in documented)] == []
+    forms = [re.sub(r":\w+\}", "}", form) for form in FORMS]  # without their types
+    assert [key for key in documented if not any(has_form(key, form) for form in forms)] == []
+    assert [form for form in forms if not any(has_form(key, form) for key in documented)] == []
 
 
 def test_the_reference_has_the_upkeep_of_each_kind() -> None:

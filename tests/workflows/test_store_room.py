@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from datetime import timedelta
 
 import pytest
@@ -39,6 +40,12 @@ def test_an_invalid_header_reports_no_room(header: str) -> None:
     assert decode_room(header) is None
 
 
+def test_the_header_carries_the_inodes() -> None:
+    room = Room(5 * GB, GB, inodes=20_000, free_inodes=100)
+    assert decode_room(room.encode()) == room
+    assert "100 more files" in room_finding("S1", room).cause
+
+
 async def test_the_leader_learns_the_room_from_its_beacons_without_a_request() -> None:
     with small_disk(300) as disk:
         server = StorageProcess(disk / "data").start()
@@ -53,6 +60,7 @@ async def test_the_leader_learns_the_room_from_its_beacons_without_a_request() -
             found = await check_stores(stores, may_ask=False)
             assert [(each.id, each.is_fault) for each in found] == [("store-room/S1", True)]
             assert [each.traffic() for each in stores.values()] == before
+            assert stores["S1"].room.inodes == os.statvfs(disk).f_files
         finally:
             await own.close()
             server.kill()

@@ -154,7 +154,8 @@ async def test_entries_never_replace_seals_or_extend_the_log() -> None:
     stray = system.stores["S1"].objects[last]
     system.stores["S1"].objects[after_end] = stray
     report = await scrub(system, fresh=True)
-    assert [(each.key, each.what, each.mended) for each in report.findings] == [(after_end, "damaged", False)]
+    assert report.findings == []
+    assert any(f"{after_end} on S1 is ignored" in note for note in report.notes)
     assert after_end not in system.stores["S2"].objects
 
 

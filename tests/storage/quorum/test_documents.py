@@ -82,6 +82,8 @@ async def test_a_damaged_copy_is_never_returned(how: str) -> None:
 async def test_a_copy_under_another_name_is_rejected() -> None:
     stores, documents = three_stores()
     stores["S1"].objects["documents/drills/b"] = await stored_form(b"1")
+    assert (await documents.read("b"), await documents.names()) == (None, [])
+    stores["S2"].objects |= stores["S1"].objects
     with pytest.raises(Damaged):
         await documents.read("b")
 

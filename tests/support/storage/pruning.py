@@ -27,7 +27,7 @@ from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
 
 DAY = timedelta(days=1)
-RUNS = itertools.count()
+RUNS = itertools.count(2)  # the seeds of the runs; 1 is that of a `ManualClock`, and would repeat its ids
 SHORT_RETENTION = RetentionPolicy(pitr=2 * DAY, grace=DAY)
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 
 SERVER = "/usr/lib/openssh/sftp-server"
 _NAMES = {3: "open", 4: "close", 5: "read", 6: "write", 8: "fstat", 11: "opendir", 12: "readdir", 13: "remove"}
-_NAMES |= {14: "mkdir", 15: "rmdir", 17: "stat"}
+_NAMES |= {14: "mkdir", 15: "rmdir", 17: "stat", 7: "lstat"}
 _HANDLE = 102
 
 
@@ -50,7 +50,7 @@ def main(home: Path) -> None:
     paths: dict[str, str] = {}
     while request := _packet(sys.stdin.buffer):
         name, subject = _describe(request)
-        path = paths.get(subject, subject)
+        path = paths.get(subject, subject.removesuffix("/"))
         with (home / "requests").open("a") as log:
             log.write(f"{name} {path}\n")
         fault = (home / "fault").read_text()

@@ -134,6 +134,47 @@ async def test_the_sheet_brings_back_a_site_from_two_sftp_servers(office: Office
         recovered.server.kill()
 
 
+async def test_a_file_of_root_stops_nothing_and_is_named_until_it_is_gone(office: Office, place: Path) -> None:
+    here, primary, store = office.here, office.primary, office.box.folder / "shop"
+    async with here.up(*UP) as up:
+        await up.wait_for_output("version=1")
+        await office.run("snapshot")
+    newest = max((store / "log").iterdir())
+    strays = [newest / "README.txt", newest / "0000000fffff", store / "epochs/7fffffff", store / "keys/old.bak"]
+    strays += [store / "snapshots/20990101T000000Z-00000000", store / "packs/my notes.txt"]
+    for stray in strays:
+        stray.touch(0o600)
+        stray.write_bytes(os.urandom(2000))
+
+    async with here.up(*UP):
+        await primary.sql("CREATE TABLE orders AS SELECT 1 AS id")
+        for words in ("snapshot", "prune", "store scrub", "store status", "cost", "list"):
+            await office.run(words)
+        check = here.start("check", "--config", office.config)
+        assert await check.ended() == 0
+        assert "epochs/7fffffff" in check.output
+        assert "Ready." not in check.output
+        await office.advice_for("epochs/7fffffff")
+        for stray in strays:
+            stray.chmod(0o644)
+        assert "store-file" not in str(await office.run("check"))
+        status = here.start("status", "--config", office.config)
+        await status.ended()
+        assert "7fffffff" not in status.output
+        primary.server.kill()
+    assert not list(office.nas.folder.rglob("7fffffff"))
+
+    for stray in strays:
+        stray.chmod(0o600)
+    here.stores[0].kill()
+    recovered = replace(primary, server=Server(primary.server.binaries, place / "data", free_port()))
+    try:
+        await office.run(f"recover --into data --start --port {recovered.server.port}")
+        assert await recovered.sql("TABLE orders") == [(1,)]
+    finally:
+        recovered.server.kill()
+
+
 async def test_a_new_key_a_lost_disk_and_a_changed_host_key(office: Office, place: Path) -> None:
     nas, primary = office.nas, office.primary
     folder = nas.folder / "my dr"

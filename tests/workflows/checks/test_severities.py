@@ -26,6 +26,7 @@ from threefold.workflows.checks import (
     processes,
     receivers,
     requirements,
+    store_files,
     store_room,
     unlogged,
 )
@@ -55,6 +56,7 @@ MAKERS = {
     requirements.check_calls: ["calls"],
     rules._safety_of_pages: ["fsync", "full-page-writes"],
     rules._contents: ["invalid-indexes"],
+    store_files: ["store-file"],
     store_room: ["store-room"],
     unlogged: ["unlogged-tables"],
 }

@@ -16,7 +16,8 @@ from threefold.engine.health.judgement import Setup, with_users_commands
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import json_fields
-from threefold.kernel.output.words import plural
+from threefold.kernel.output.words import plural, together
+from threefold.workflows.checks import store_files
 from threefold.workflows.checks.on_request import Checked, run_all, verdict
 from threefold.workflows.status.health import setup_of
 
@@ -40,7 +41,9 @@ async def check(given: CheckOptions) -> None:
     facts = {"findings": [_as_json(each) for each in checked], "ready": not failed, "note": scope}
     setup = setup_of(settings)
     lines = [*view.finding_lines([_as_typed(each, setup) for each in findings]), *view.acceptance_lines(findings)]
-    ready = f"[green]Ready.[/] {plural(passed, 'check')} passed. To see whether the protection runs: threefold status"
+    obstructed = [each.subject for each in findings if each.kind == store_files.KIND and each.is_fault]
+    state = f"[yellow]Ready, but repair {escape(together(obstructed))}.[/]" if obstructed else "[green]Ready.[/]"
+    ready = f"{state} {plural(passed, 'check')} passed. To see whether the protection runs: threefold status"
     output.report(facts, *lines, escape(scope), *([] if failed else [ready]))
     if failed:
         names = ", ".join(finding.subject for finding in failed)

@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.fill_documents import DocumentRule
 from threefold.engine.protect.fill_files import JOURNAL, slot_copy
+from threefold.engine.protect.fill_strays import has_omission, stray_claims, strays_among
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.machine.memory import is_memory_short
@@ -33,7 +34,7 @@ from threefold.storage.quorum.upgrade_notice import copy_notice
 from threefold.storage.quorum.validation import EntryFilter, fits_slot
 from threefold.storage.stores.confirm import Stored
 from threefold.storage.stores.copies import create_in_background
-from threefold.storage.stores.store import Gone, ObjectStore, Unknown, list_keys, list_pages
+from threefold.storage.stores.store import Gone, ObjectStore, Obstructed, Unknown, Unreadable, list_keys, list_pages
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.verification import verify_object
 
@@ -58,6 +59,7 @@ class FillResult:
     bytes: int
     complete: bool
     damaged: tuple[str, ...] = ()
+    obstructed: tuple[str, ...] = ()  # a source lists them but cannot read them, and no other one has them
 
 
 async def fill(  # noqa: PLR0913 - options with defaults, given by name
@@ -73,13 +75,15 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
     first_deferred: str = "",
     postpones: Callable[[str, int], bool] = lambda *_: False,
     pending: Callable[[], set[str]] = set,
+    leaving: ObjectStore | None = None,
 ) -> FillResult:
     """Copy to the store ``target`` the objects under ``prefixes`` that the ``sources`` have and that it lacks.
 
     ``counts(epoch, slot)`` says whether an entry belongs to the log. ``progress`` is called with the size of each
     copied object. For a joining store, ``first_deferred`` is the key of the slot from which on entries may be left out
     (deferred_entries.py). ``postpones(key, size)`` leaves an object to a later pass (fill_later.py). ``pending()``
-    returns the keys that the log's writer is about to send to the target.
+    returns the keys that the log's writer is about to send to the target. ``leaving`` is the store that the target
+    replaces, which can show that a key without an intact copy is a stray.
     """
     answering = list(sources)
     pass_ = _Pass(target, keyring, codec, counts, progress, sources=answering, documents=documents)
@@ -98,6 +102,9 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
             break
         if first_deferred:
             have |= _deferred([sizes or {} for sizes in listings], first_deferred)
+        listed = {source: sizes for source, sizes in zip(answering, listings, strict=True) if sizes is not None}
+        have |= stray_claims(listed.values(), counts)
+        pass_.complete &= not await has_omission(target, prefix, listed)
         for source, sizes in zip(list(answering), listings, strict=True):
             if sizes is None:
                 pass_.complete = False
@@ -110,9 +117,14 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
             have |= await pass_.copy(source, sorted(wanted))
             if pass_.target_fails:
                 return FillResult(pass_.objects, pass_.bytes, complete=False)
+        voters = [*sources, leaving or target]
+        pass_.forget(await strays_among(pass_.damaged | pass_.obstructed, listed.values(), voters, counts))
         if prefix == object_keys.LOG and len(sources) == len(answering) == 1:
             await pass_.unbundle(sources[0], have)
-    return FillResult(pass_.objects, pass_.bytes, pass_.complete, tuple(sorted(pass_.damaged)))
+    complete = pass_.complete and not pass_.obstructed
+    return FillResult(
+        pass_.objects, pass_.bytes, complete, tuple(sorted(pass_.damaged)), tuple(sorted(pass_.obstructed))
+    )
 
 
 async def fill_voter(
@@ -156,7 +168,7 @@ async def fill_joined(
 
     The result is not complete while the target lacks a damaged entry, so that the user keeps the store that left.
     """
-    done = await fill(target, sources, keyring, codec, counts)
+    done = await fill(target, sources, keyring, codec, counts, leaving=left)
     damaged = {key for key in done.damaged if key.startswith(f"{object_keys.LOG}/")}
     if damaged and left is not None:
         pass_ = _Pass(target, keyring, codec, counts, lambda _: None, sources=[left])
@@ -232,7 +244,13 @@ class _Pass:
         self.bytes = 0
         self.complete = True
         self.damaged: set[str] = set()
+        self.obstructed: set[str] = set()  # the keys that a source cannot read, and no other one has supplied
         self.target_fails = False
+
+    def forget(self, keys: set[str]) -> None:
+        """Drop the failures of keys that are copied now, or need no copy."""
+        self.damaged -= keys
+        self.obstructed -= keys
 
     async def copy(self, source: ObjectStore, wanted: Sequence[str]) -> set[str]:
         """Copy the ``wanted`` objects from ``source``, and return those of their keys that the target has now."""
@@ -289,12 +307,14 @@ class _Pass:
     async def _copy(self, source: ObjectStore, key: str) -> bool:
         """Read one object, verify it, and create it on the target. Returns whether the target has the key now.
 
-        A failure is recorded in ``complete``, ``damaged`` or ``target_fails``.
+        A failure is recorded in ``complete``, ``damaged``, ``obstructed`` or ``target_fails``.
         """
         try:
             body = await self._read(source, key)
             if not isinstance(body, bytes):
-                if isinstance(body, Unknown):
+                if isinstance(body, Unreadable):
+                    self.obstructed.add(key)
+                elif isinstance(body, Unknown):
                     self.complete = False
                 return False
             # Decrypting a pack or a segment is slow, so it runs in a thread. Codecs are not thread-safe.
@@ -303,10 +323,11 @@ class _Pass:
         except Damaged:
             self.damaged.add(key)
             return False
-        self.damaged.discard(key)
+        self.forget({key})
         answer = await create_in_background(self._target, key, body)
         if isinstance(answer, Unknown):
-            self.target_fails = True
+            self.complete = False
+            self.target_fails = self.target_fails or not isinstance(answer, Obstructed)
             return False
         if isinstance(answer, Stored):
             self.objects += 1

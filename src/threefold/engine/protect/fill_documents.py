@@ -7,6 +7,7 @@ sources have answered, and not to a joining store while the old three stores can
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -15,7 +16,9 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.document_procedures import Copies
 from threefold.storage.quorum.documents import open_document
-from threefold.storage.stores.store import ObjectStore, Unknown
+from threefold.storage.stores.store import ObjectStore, Obstructed, Unknown
+
+_SUCCESSION = re.compile(r"documents/successions/\d+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,10 +36,11 @@ class DocumentRule:
         """Return the copy of a document that the filled store should get, or None if no copy qualifies.
 
         Returns Unknown instead of None if a source did not answer. A damaged document does not keep a store from
-        voting: a scrub reports it.
+        voting: a scrub reports it. A succession that is only obstructed does, because its absence would decide.
         """
         copies = Copies(partial(open_document, key, keyring))
-        for store, answer in zip(sources, await asyncio.gather(*(each.read(key) for each in sources)), strict=True):
+        answers = await asyncio.gather(*(each.read(key) for each in sources))
+        for store, answer in zip(sources, answers, strict=True):
             copies.add(store.name, answer)
         complete = len(copies.answered) == len(sources)
         one_is_enough = complete and len(sources) >= QUORUM and not self.settled_only
@@ -45,4 +49,7 @@ class DocumentRule:
         best = copies.best()
         if best is not None and (len(copies.holders()) >= QUORUM or one_is_enough):
             return copies.sealed[best]
+        obstructed = [each for each in answers if isinstance(each, Obstructed)]
+        if best is None and obstructed and _SUCCESSION.fullmatch(key):
+            return obstructed[0]
         return None if complete else Unknown("a store does not answer")

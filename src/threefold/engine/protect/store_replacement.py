@@ -55,7 +55,7 @@ from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.quorum.validation import EntryFilter
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.probe import probe
-from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, Unmarked, list_keys
+from threefold.storage.stores.store import ABSENT, ObjectStore, Obstructed, Unknown, Unmarked, list_keys
 from threefold.storage.verification import verify_object
 
 SWITCHES = "switches"
@@ -265,11 +265,13 @@ class JoiningStore:
         rule = DocumentRule(settled_only=True) if prefixes == AHEAD else DocumentRule(leaving=self.leaving)
         done = await fill(
             self.target, sources, self.keyring, self.codec.fork(), counts, passed,
-            prefixes=prefixes, documents=rule, first_deferred=self.first_deferred,
+            prefixes=prefixes, documents=rule, first_deferred=self.first_deferred, leaving=self.leaving,
         )  # fmt: skip
         if done.damaged:
             keys_damaged = ", ".join(done.damaged[:3])
             self._set_reason(f"damaged on both stores that stay: {keys_damaged}; run `threefold store scrub`")
+        elif done.obstructed:
+            self._set_reason(f"no store that stays can read {done.obstructed[0]}; run `threefold check`")
         return done.complete and not done.damaged
 
     async def _journals_agree(self) -> bool:
@@ -355,6 +357,8 @@ class JoiningStore:
             body = await self.target.read(key)
             if body is ABSENT:
                 continue
+            if isinstance(body, Obstructed):
+                self._set_reason(body.reason)
             if not isinstance(body, bytes):
                 return False
             try:

@@ -174,6 +174,8 @@ class Registry:
         copies = decode_copies(answers, lambda body: registration.decode(body, key, self._keyring))
         if copies.by_store or copies.absent + len(copies.unknown_keys) == len(answers):
             return copies.newest(lambda each: each.seen)  # a process with another log's key is not one of this system
+        if copies.absent >= QUORUM:
+            return None  # a stray file on one store
         return KnownProcess(key.removeprefix(registration.PREFIX), "unreadable", (key,))
 
     def _of_beacons(self, read: Mapping[str, Copies]) -> list[KnownProcess]:

@@ -30,7 +30,7 @@ class Rooms:
 
     def full(self, *, after_bytes: int = 0) -> list[str]:
         """Return the names of the stores that are full, or would be with ``after_bytes`` more."""
-        short = {name for name, room in self.reported.items() if Room(room.free - after_bytes, room.used).is_full}
+        short = {name for name, room in self.reported.items() if replace(room, free=room.free - after_bytes).is_full}
         return sorted(short | self.refusing)
 
     def too_small_for(self, size: int) -> list[str]:

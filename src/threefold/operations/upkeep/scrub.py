@@ -52,6 +52,7 @@ from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.quorum.upgrade_notice import copy_notice
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore
+from threefold.storage.stores.strays import is_stray
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.delete_intents import read_marks
@@ -126,6 +127,7 @@ class Scrub:
         self._snapshots: dict[str, Summary] = {}
         self._packs_of: dict[str, list[str]] = {}
         self._lost_log = ""
+        self._must_exist: set[str] = set()  # under the prefix that is being scrubbed
         self._segment_bytes = object_keys.SEGMENT_BYTES
         self._format_findings: list[Defect] = []
         self._found_now: dict[str, dict[str, int]] = {}  # findings of this run: store → kind → count
@@ -249,6 +251,7 @@ class Scrub:
         self._progress.step(f"scrub-{prefix}", f"{'comparing' if only else 'verifying'} {prefix}", total=total)
         at_once = _LARGE_BATCH if kind_of(prefix).is_large else _BATCH
         expected = await self._expected(prefix)
+        self._must_exist = {key for first, others in expected.items() for key in (first, *others)}
         instead = {other: first for first, others in expected.items() for other in others}
         batch: list[ListedCopies] = []
         async for seen in union(self._stores, prefix, self._clock, silent, after=after):
@@ -279,7 +282,8 @@ class Scrub:
         )
         for at, findings in enumerate(found):
             # A scrub can take days. Prune may have deleted objects that were needed when the scrub began.
-            if any(finding.what == "lost" for finding in findings) and await self._is_unneeded(batch[at].key):
+            is_lost = any(finding.what == "lost" for finding in findings)
+            if (is_lost and await self._is_unneeded(batch[at].key)) or await self._skips_stray(batch[at], findings):
                 found[at] = []
         if doubtful := [at for at, findings in enumerate(found) if _may_be_trimmed(batch[at], findings)]:
             await self._read_covered()
@@ -301,6 +305,17 @@ class Scrub:
         if only is None and self._clock.monotonic() - self._saved_at >= _SAVE_INTERVAL_S:
             self._saved_at = self._clock.monotonic()
             await write_record(self._all, self._record, self._keyring, self._clock)
+
+    async def _skips_stray(self, seen: ListedCopies, findings: Sequence[Defect]) -> bool:
+        """Decide whether a damaged copy is a stray file (stores/strays.py) that nothing refers to, and note it."""
+        if len(seen.sizes) != 1 or not any(each.what == "damaged" and not each.mended for each in findings):
+            return False
+        at = position_of(seen.key) if seen.key.startswith(f"{object_keys.LOG}/") else None
+        is_entry = at is not None and (self._facts is None or self._facts.counts(*at))
+        if is_entry or seen.key in self._must_exist or not await is_stray(self._stores.values(), seen.key):
+            return False
+        self._notes.append(f"{seen.key} on {min(seen.sizes)} is ignored: it is not intact, and no other store has it")
+        return True
 
     def _note_segments(self, batch: Sequence[ListedCopies], found: Sequence[Sequence[Defect]]) -> None:
         """Remember each timeline's highest segment that is not lost, in case the log's end is unreadable."""

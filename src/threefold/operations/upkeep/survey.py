@@ -11,6 +11,7 @@ import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import product
 from typing import Final
 
 from threefold.engine.health.integrity import DATABASE, read_integrity
@@ -31,6 +32,7 @@ from threefold.storage.kinds import Care, prefixes_with
 from threefold.storage.quorum.object_keys import DOCUMENTS, FILES, FORMAT, WAL, segment_start
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.stores.store import ObjectStore
+from threefold.storage.stores.strays import is_stray, omitted_key
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.absence import silent_stores
 from threefold.storage.vault.chunk_store import Vault
@@ -95,6 +97,7 @@ class Surveyor:
         # List the snapshots first: the next survey finds those published from here on (vault/delete_intents.py).
         silent: dict[str, str] = {}
         listed = {prefix: await self._list(prefix, silent) for prefix in PREFIXES}
+        await self._find_omissions(listed, silent)
         if len(self._stores) - len(silent) < QUORUM:
             why = "; ".join(f"{name}: {reason}" for name, reason in sorted(silent.items()))
             raise Unavailable(
@@ -150,6 +153,17 @@ class Surveyor:
         files = await self.file_sets.garbage(listed[FILES], whole)
         verdict.keys |= files.unneeded
         return SurveyResult(survey, verdict, silent, files)
+
+    async def _find_omissions(self, listed: Mapping[str, Sizes], silent: dict[str, str]) -> None:
+        """Add to ``silent`` each store whose listing lacks a manifest or a document that it has.
+
+        Prune would delete what an unlisted manifest or pin needs. While three stores list, another one shows it.
+        """
+        whole = sorted(self._stores.keys() - silent.keys())
+        for name, prefix in product(whole if len(whole) < STORES else (), ("snapshots", DOCUMENTS)):
+            unlisted = [key for key, sizes in listed[prefix].items() if name not in sizes]
+            if key := await omitted_key(self._stores[name], prefix, unlisted):
+                silent[name] = f"its listing lacks {key}, although it has that object"
 
     async def _read_records(self, documents: Sizes, voters: set[str]) -> CopyRecords:
         """Read the pins and the gaps. ``voters`` are the stores that have the log and a complete listing.
@@ -299,7 +313,8 @@ class Surveyor:
                 except NotFound:
                     pass  # deleted after it was listed
                 except (Damaged, Unavailable):
-                    unreadable.append(name)
+                    if not await is_stray(self._stores.values(), snapshot_key(name)):
+                        unreadable.append(name)
 
         await asyncio.gather(*(read(name) for name in names if name not in self.manifests))
         found = {name: self.manifests[name] for name in names if name in self.manifests}

@@ -24,7 +24,7 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.storage.quorum.object_keys import WRAPPED, wrapped_master_key_id
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_in
 from threefold.storage.stores.confirm import Stored, create_confirmed
-from threefold.storage.stores.store import Locked, ObjectStore, Page, Unknown
+from threefold.storage.stores.store import Locked, ObjectStore, Obstructed, Page, Unknown
 
 _RETRY_HINT = "nothing is lost: run the same command again when all three stores answer"
 
@@ -49,9 +49,11 @@ async def copies_on(store: ObjectStore, keyring: Keyring) -> list[WrappedCopy]:
     found = []
     for listed in page.objects:
         body = await store.read(listed.key)
-        if isinstance(body, Unknown):
+        if isinstance(body, Obstructed):
+            found.append(WrappedCopy(store.name, listed.key, Damaged(body.reason, hint=body.hint), b""))
+        elif isinstance(body, Unknown):
             raise Unavailable(f"{store.name} does not answer: {body.reason}", hint=_RETRY_HINT)
-        if isinstance(body, bytes):
+        elif isinstance(body, bytes):
             found.append(WrappedCopy(store.name, listed.key, _describe(listed.key, body), body))
     return _with_replaced(found, keyring)
 

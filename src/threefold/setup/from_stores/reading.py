@@ -12,7 +12,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.assembly.settings.toml_tables import Tables
 from threefold.engine.failover.switching.journal import SwitchJournal
-from threefold.kernel.clock import Clock
+from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.hardening import keep_out_of_dumps
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
@@ -28,6 +28,8 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import find_announcement
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.store_status import Format, classify_stores
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.patience import line_timeout
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -116,7 +118,10 @@ async def with_last_switch(reading: Reading, voters: Sequence[GivenStore], clock
 
 
 def _opened(given: Sequence[GivenStore], system: str, closing: AsyncExitStack) -> dict[str, ObjectStore]:
-    opened = {each.name: open_store(each.config(system)) for each in given}
+    health = HealthBook(each.name for each in given)
+    opened: dict[str, ObjectStore] = {
+        each.name: ObservedStore(open_store(each.config(system)), SystemClock(), health) for each in given
+    }
     for store in opened.values():
         closing.push_async_callback(store.close)
     return opened

@@ -8,6 +8,7 @@ count.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -30,6 +31,7 @@ from threefold.storage.stores.copies import OrderedCopies, are_arriving
 from threefold.storage.stores.downlink import CopyReads
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable, hangs, list_keys
+from threefold.storage.stores.strays import is_stray
 from threefold.storage.vault.third_copies import ThirdCopies
 from threefold.storage.vault.uploads import Uploads
 
@@ -223,7 +225,7 @@ class SetStores:
 
     async def listed(self, prefix: str) -> set[str]:
         """Return the keys under ``prefix`` that any store lists. Raises Unavailable if too few stores list them."""
-        return await _listed(self.stores, prefix, self.clock)
+        return set(await _listed(self.stores, prefix, self.clock))
 
     async def newest(self, kind: str, known: int = 0) -> int:
         """Return the highest claimed number of a run or a manifest, depending on ``kind``, or 0 if there is none.
@@ -232,13 +234,25 @@ class SetStores:
         else at what a listing shows.
         """
         if not known and kind not in self._newest:
-            listed = map(object_keys.parse, await self.listed(object_keys.prefix(kind, self.name)))
-            known = max((key.number for key in listed if key), default=0)
+            known = await self._highest_listed(kind)
         known = max(known, self._newest.get(kind, 0))
         while await self.copies(object_keys.numbered(kind, self.name, known + 1), objects.decode_slot):
             known += 1
         self._newest[kind] = known
         return known
+
+    async def _highest_listed(self, kind: str) -> int:
+        """Return the highest number of a run or a manifest in the listed keys of a kind, or 0.
+
+        Numbers have no gaps. One that follows a gap may be that of a stray file (stores/strays.py).
+        """
+        listed = sorted(await self.listed(object_keys.prefix(kind, self.name)), reverse=True)
+        numbers = {key: parsed.number for key in listed if (parsed := object_keys.parse(key))}
+        count = len(set(numbers.values()))
+        for key, number in numbers.items():
+            if number <= count or not await is_stray(self.stores.values(), key):
+                return number
+        return 0
 
     async def chunks(self, wanted: Sequence[tuple[bytes, Place]]) -> list[bytes]:
         """Read chunks of one object with one request, and return their verified content.
@@ -355,8 +369,7 @@ class SetStores:
 
         A new run with such a number would take the old entries for its own newest ones.
         """
-        slots = map(object_keys.parse, await self.listed(object_keys.prefix(object_keys.JOURNAL, self.name)))
-        highest = max((key.number for key in slots if key), default=0)
+        highest = await self._highest_listed(object_keys.JOURNAL)
         for number in range(highest, 0, -1):  # after an interruption, a listing shows the highest
             await self._put_marker(object_keys.RUNS, number)
         return highest
@@ -428,12 +441,17 @@ async def _header(
 
 async def stored_sets(stores: Mapping[str, ObjectStore], clock: Clock | None = None) -> list[str]:
     """Return the names of all sets of files in the stores. Raises Unavailable if too few stores list them."""
-    keys = await _listed(stores, f"{object_keys.PREFIX}/{object_keys.RUNS}", clock)
-    return sorted({key.name for key in map(object_keys.parse, keys) if key})
+    listings = await _listed(stores, f"{object_keys.PREFIX}/{object_keys.RUNS}", clock)
+    names: set[str] = set()
+    for key, count in listings.most_common():
+        parsed = object_keys.parse(key)
+        if parsed and parsed.name not in names and (count > 1 or not await is_stray(stores.values(), key)):
+            names.add(parsed.name)
+    return sorted(names)
 
 
-async def _listed(stores: Mapping[str, ObjectStore], prefix: str, clock: Clock | None) -> set[str]:
-    """Return the keys under ``prefix`` that any store lists. Raises Unavailable if too few stores answer.
+async def _listed(stores: Mapping[str, ObjectStore], prefix: str, clock: Clock | None) -> Counter[str]:
+    """Count the stores that list each key under ``prefix``. Raises Unavailable if too few stores answer.
 
     With a ``clock``, a quick failure is retried: while one store is lost, a single 503 leaves too few.
     """
@@ -449,8 +467,8 @@ async def _listed(stores: Mapping[str, ObjectStore], prefix: str, clock: Clock |
     return await _listed_once(stores, prefix)
 
 
-async def _listed_once(stores: Mapping[str, ObjectStore], prefix: str) -> set[str]:
-    """List ``prefix`` on all stores without a retry, and return all keys. Raises Unavailable if too few answer."""
+async def _listed_once(stores: Mapping[str, ObjectStore], prefix: str) -> Counter[str]:
+    """List ``prefix`` on all stores without a retry, and count each key. Raises Unavailable if too few answer."""
     pending = {asyncio.create_task(list_keys(store, prefix)) for store in stores.values()}
     listings: list[set[str]] = []
     decisive = min(QUORUM, len(stores))
@@ -465,4 +483,4 @@ async def _listed_once(stores: Mapping[str, ObjectStore], prefix: str) -> set[st
         await cancel_and_wait(*pending)
     if len(listings) < decisive:
         raise Unavailable("too few stores list the protected files", hint=_HINT)
-    return set[str]().union(*listings)
+    return Counter(key for keys in listings for key in keys)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -10,12 +11,14 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.notes import Doubt
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.degraded import Declaration
 from threefold.storage.quorum.period_keys import PERIODS
 from threefold.storage.stores.fan_out import TIMEOUT_S, answers_before_deadline
 from threefold.storage.stores.store import CreateResult, ObjectStore, list_keys
+from threefold.storage.stores.strays import is_stray
 
 _LIST_TIMEOUT_S: Final = 2.0
 _PATIENT_S: Final = 15.0
@@ -100,7 +103,21 @@ async def list_declarations(
         for key in keys or ():
             holders.setdefault(key, []).append(name)
     answers = sum(keys is not None for keys in listings.values())
-    return Declared(stores, keyring, holders, complete=answers > len(stores) // 2)
+    declared = Declared(stores, keyring, holders, complete=answers > len(stores) // 2)
+    for key in [key for key, names in holders.items() if len(names) == 1 and answers > QUORUM]:
+        if not await _is_intact(declared, key, timeout_s) and await is_stray(stores.values(), key):
+            del holders[key]  # its name alone would begin or end a declaration
+    return declared
+
+
+async def _is_intact(declared: Declared, key: str, timeout_s: float) -> bool:
+    """Find out whether a store returns an authentic copy of a declaration in time."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            await declared.read(key)
+    except (Unavailable, Damaged, TimeoutError):
+        return False
+    return True
 
 
 async def declare(

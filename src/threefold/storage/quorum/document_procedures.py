@@ -9,19 +9,22 @@ answers, and passes on what that store holds. Copies can differ only if the writ
 stores answer and no body is on two, readers and writers choose the smallest hash, and the next writer copies it.
 
 **A lost store.** One intact copy is enough for a reader: the other may have been on a store that was lost. So a
-document whose writer reported "unknown" can appear. It is absent only if two stores say so and none shows a copy.
+document whose writer reported "unknown" can appear. It is absent only if two stores say so and none shows an
+intact copy.
 
 **Replacing a store.** A result counts if two of its stores still vote afterwards (announcements.py).
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from threefold.kernel.crypto.keys import REPLACE_HINT, Keyring, digest
+from threefold.kernel.crypto.sealed_document import open_object
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
@@ -33,6 +36,7 @@ from threefold.storage.stores.store import ABSENT, CreateResult, Page, Unreadabl
 
 _LAST_STORE_GRACE_S: Final = 1.5  # how long the third store may take longer than the others
 _FIRST_STORE_WAIT_S: Final = 5.0
+_PURPOSE: Final = "document"
 _HINT: Final = "two of the three stores are needed: see `threefold status`"
 
 Decrypt = Callable[[bytes], bytes]  # raises Damaged
@@ -120,7 +124,7 @@ def create_document(
 def read_document(
     stores: Sequence[str], key: str, decrypt: Decrypt, *, hurried: bool = False
 ) -> Procedure[bytes | None]:
-    """Return the body of the document ``key``, or None if two stores report it absent and none shows a copy.
+    """Return the body of the document ``key``, or None if two stores report it absent and none has it intact.
 
     With ``hurried``, two stores must answer, and the third then gets only a short time. Such a read never returns a
     body that has lost the name. Raises Unavailable if the answers do not decide, and Damaged if no copy is intact.
@@ -141,20 +145,20 @@ def read_document(
             raise Unavailable(f"the copies of {key} differ, and the store that decides does not answer", hint=_HINT)
     if copies.bodies:
         return copies.best()
+    if len(copies.absent) >= QUORUM:
+        return None
     if len(copies.damaged) >= QUORUM or (copies.damaged and not silent):
         raise _damage(key, copies)
-    if len(copies.absent) < QUORUM:
-        raise Unavailable(f"no store that answers has {key}", hint=_HINT)
-    return None
+    raise Unavailable(f"no store that answers has {key}", hint=_HINT)
 
 
 def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: Keyring) -> Procedure[set[str]]:
-    """Return the keys under ``prefix`` that any store lists.
+    """Return the keys under ``prefix`` that any store lists, except strays (stores/strays.py).
 
     Raises Unavailable if fewer than ``at_least`` stores complete their listing, and StoreReplacedError if the
     membership has changed.
     """
-    keys: set[str] = set()
+    listings: Counter[str] = Counter()
     complete: list[str] = []
     after = dict.fromkeys(stores, "")
     while after:
@@ -164,7 +168,7 @@ def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: K
         after = {}
         for place, store in enumerate(asked):
             if isinstance(page := answers.get(place), Page):
-                keys.update(each.key for each in page.objects)
+                listings.update(each.key for each in page.objects)
                 if page.last or not page.objects:
                     complete.append(store)
                 else:
@@ -173,7 +177,13 @@ def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: K
         raise _too_few(len(complete), stores)
     if at_least >= QUORUM:
         yield from _check_voters(stores, complete, keyring)
-    return keys
+    lone = sorted(key for key, count in listings.items() if count == 1) if len(complete) > QUORUM else []
+    for key in lone:
+        copies = Copies(partial(open_object, purpose=_PURPOSE, key=key, keyring=keyring))
+        yield from _read(stores, key, copies, lambda: False, 0)
+        if not copies.bodies and len(copies.absent) >= QUORUM:
+            del listings[key]
+    return set(listings)
 
 
 def _read(stores: Sequence[str], key: str, copies: Copies, enough: Callable[[], bool], grace: float) -> Procedure[None]:

@@ -60,6 +60,12 @@ def free_bytes(folder: Path) -> int:
     return stat.f_bavail * stat.f_frsize
 
 
+def inodes_of(folder: Path) -> tuple[int, int]:
+    """Return how many files the folder's file system can have, and how many more an unprivileged process can create."""
+    stat = os.statvfs(folder)
+    return stat.f_files, stat.f_favail
+
+
 class FolderLock:
     """Ensures that only one process uses a data folder. The lock ends with the process (flock(2))."""
 

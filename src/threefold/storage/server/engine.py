@@ -30,7 +30,7 @@ from threefold.storage.room import Room
 from threefold.storage.server.blobs import Blobs, BlobWriter
 from threefold.storage.server.catalog import Bucket, Catalog, Listing
 from threefold.storage.server.compaction import compact_oldest, is_due, is_worth_a_pass
-from threefold.storage.server.disk import DiskFull, FolderLock, NoNextFile, free_bytes, make_folder
+from threefold.storage.server.disk import DiskFull, FolderLock, NoNextFile, free_bytes, inodes_of, make_folder
 from threefold.storage.server.entries import (
     INLINE,
     LOCK_MODES,
@@ -215,7 +215,9 @@ class Engine:
     def room(self) -> Room:
         """Return how many more bytes the server takes besides its reserve, and how many it holds."""
         reserve = reserve_for_rewrites(self.options.min_free_bytes) + min(self._room, 0)
-        return Room(max(self._room, 0), self._catalog.object_bytes, max(reserve, 0))
+        inodes, free_inodes = self._inodes
+        used = self._catalog.object_bytes
+        return Room(max(self._room, 0), used, max(reserve, 0), inodes=inodes, free_inodes=free_inodes)
 
     async def put_small(
         self,
@@ -391,6 +393,7 @@ class Engine:
     def _measure(self) -> None:
         """Measure how many bytes may still be stored: the disk's free space without the reserve."""
         self._room = free_bytes(self.data_dir) - self.options.min_free_bytes
+        self._inodes = inodes_of(self.data_dir)
 
     async def _reclaim(self) -> None:
         """Give the room of deleted small objects back to a disk that is full. Only new deletes cause another pass."""

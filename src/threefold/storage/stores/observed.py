@@ -3,6 +3,8 @@
 The purpose is the first part of the key (``log``, ``wal``, ``packs``, ``beacons``, ...). Requests are counted as
 providers bill them: a failed request counts, because the store may have executed it, and a listing counts once for each
 page request. Only the bytes of bodies are counted. A cancelled read counts as a request, but its bytes are unknown.
+
+Every store of a system has this wrapper, so it is also where foreign names leave the listings (strays.py).
 """
 
 from __future__ import annotations
@@ -24,14 +26,17 @@ from threefold.storage.stores.store import (
     Gone,
     Locked,
     ObjectStore,
+    Obstacle,
     Page,
     StreamListener,
     Unknown,
     create_nowait,
     create_stream,
+    obstacles_of,
     reconnections,
     reported_room,
 )
+from threefold.storage.stores.strays import list_own
 from threefold.storage.stores.traffic import Traffic
 
 T = TypeVar("T")
@@ -237,8 +242,12 @@ class ObservedStore:
         return await self._watch(StoreOperation.READ, key, self._store.read(key, start=start, length=length))
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
-        """List one page of the keys under ``prefix``, and record the request in the statistics."""
-        return await self._watch(StoreOperation.LIST, prefix, self._store.list(prefix, after=after, limit=limit))
+        """List one page of the keys under ``prefix``, without foreign names, and record that in the statistics."""
+        return await self._watch(StoreOperation.LIST, prefix, list_own(self._store, prefix, after, limit))
+
+    async def obstacles(self) -> Sequence[Obstacle] | Unknown:
+        """Return the entries that the wrapped store cannot use."""
+        return await obstacles_of(self._store)
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
         """Delete objects from the wrapped store, and record that as one request for the first key."""

@@ -68,6 +68,31 @@ class Unreadable(Unknown):
 
 
 @dataclass(frozen=True, slots=True)
+class Obstructed(Unreadable):
+    """The store answers, but cannot use this key: its user lacks the rights, or something else is in the file's place.
+
+    Other keys may work, so a caller with many objects goes on with the next one.
+    """
+
+
+class Trouble(Enum):
+    """What is wrong with an entry of a store's folder. The value continues a sentence that begins with its path."""
+
+    UNREADABLE = "cannot be read"
+    UNWRITABLE = "cannot be written"
+    IMMUTABLE = "cannot be replaced"
+    MISPLACED = "has the wrong file type for its name"
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """A file or folder that a store cannot use. ``path`` is that on its server."""
+
+    path: str
+    trouble: Trouble
+
+
+@dataclass(frozen=True, slots=True)
 class NotLocked(Unknown):
     """The store refuses the retention lock: the bucket, the credentials or the provider do not allow one."""
 
@@ -186,6 +211,13 @@ def reconnections(store: ObjectStore) -> int:
     """Return a number that changes whenever the store's server may have been restarted. This sends no request."""
     count: int = getattr(store, "reconnections", 0)
     return count
+
+
+async def obstacles_of(store: ObjectStore) -> Sequence[Obstacle] | Unknown:
+    """Return the entries of its folder that a store cannot use. Only an SFTP store can have any."""
+    inspect = getattr(store, "obstacles", None)
+    found: Sequence[Obstacle] | Unknown = await inspect() if inspect else ()
+    return found
 
 
 def create_nowait(

@@ -21,6 +21,7 @@ from threefold.kernel.output.notes import StoreAway
 from threefold.kernel.postgres_versions import require_known
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore, Unknown, list_pages
+from threefold.storage.stores.strays import is_stray
 from threefold.storage.vault import manifest as manifests
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunker import ChunkNamer
@@ -101,6 +102,8 @@ class Vault:
         for snapshot, summary in zip(ids, await _map_concurrently(ids, self._summary), strict=True):
             if isinstance(summary, Summary):
                 latest[original(snapshot)] = records.applied(summary)
+            elif await is_stray(self.stores.values(), manifests.snapshot_key(snapshot)):
+                del found_on[manifests.snapshot_key(snapshot)]
             else:
                 damaged[snapshot] = summary
                 notes.append(f"snapshot {snapshot}: {summary.message}")

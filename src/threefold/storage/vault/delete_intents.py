@@ -42,6 +42,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Damaged
 from threefold.storage.stores.store import ABSENT, Gone, ObjectStore, Unknown, list_keys
+from threefold.storage.stores.strays import is_stray
 
 PREFIX: Final = "prune"
 _INTENT_SUFFIX: Final = "-now"
@@ -177,6 +178,8 @@ async def _read_listed_marks(stores: Sequence[ObjectStore], keyring: Keyring) ->
             found.marks.append(mark)
         elif mark is ABSENT:
             has_vanished = has_vanished or key.endswith(_INTENT_SUFFIX)
+        elif len(listed_on) == 1 and await is_stray(stores, key):
+            continue  # prune acts only on what two stores have
         elif isinstance(mark, Unknown):
             found.silent.append(key)
         else:

@@ -29,6 +29,7 @@ from threefold.workflows.checks import (
     printed_sheet,
     processes,
     receivers,
+    store_files,
     store_room,
     unlogged,
 )
@@ -127,6 +128,15 @@ def _of_stores(context: Context) -> list[Check]:
             (store_room.KIND,),
             every_s=_at_most(_LOCAL_S, context),
             in_status=InStatus.ALWAYS,
+        ),
+        Check(
+            "store-files",
+            "the stores can use all their files",
+            partial(store_files.check_stores, context),
+            (store_files.KIND,),
+            every_s=_at_most(5 * _MINUTE_S, context),
+            idle_every_s=_HOUR_S,
+            in_status=InStatus.TO_CONFIRM,
         ),
         Check(
             "conditional-create",

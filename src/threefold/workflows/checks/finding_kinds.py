@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.kernel.output.finding import Severity
-from threefold.workflows.checks import conditional_create, receivers, store_room
+from threefold.workflows.checks import conditional_create, receivers
 from threefold.workflows.clock import SYNCHRONIZE
 
 _NOTE: Final = (Severity.NOTE,)
@@ -59,7 +59,10 @@ FINDING_KINDS: Final[Mapping[str, FindingKind]] = {
     "left-out/set": FindingKind("The stores have a set of files that the settings lack.", "NAME"),
     # The stores
     "store-room": FindingKind(
-        "Threefold's storage server is full, or will be soon.", "STORE", remedy=store_room.REMEDY
+        "An SFTP store or Threefold's storage server has no room or no inodes left, or soon will have none.", "STORE"
+    ),
+    "store-file": FindingKind(
+        "An SFTP store has [a file or folder that cannot be used](../explanation/sftp.md#stray-files).", "STORE"
     ),
     "store-create-once": FindingKind(
         "The store overwrites an object that exists, so an old leader cannot be fenced.",

@@ -11,7 +11,7 @@ from typing import Final
 from threefold.engine.health.protection import TAKES_NO_REPORTS
 from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.kernel.output.words import size
-from threefold.storage.room import Room
+from threefold.storage.room import INODES_HINT, Room
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.reserve import ask_room
 from threefold.storage.stores.store import ObjectStore, reported_room
@@ -32,6 +32,12 @@ async def check_stores(stores: Mapping[str, ObjectStore], *, may_ask: bool) -> l
 def room_finding(store: str, room: Room) -> Finding:
     """Judge one store's room. Even a full one is only a warning: the leader reports whether commits are protected."""
     name = f"{KIND}/{store}"
+    if room.has_no_inodes:
+        cause = f"store {store} {Phrase.STORE_FULL}, because the inodes of its disk are used up"
+        return Finding(name, Severity.WARNING, cause, INODES_HINT, TAKES_NO_REPORTS)
+    if room.has_few_inodes and room.free:
+        cause = f"store {store} has inodes for only {room.free_inodes:,} more files"
+        return Finding(name, Severity.WARNING, cause, INODES_HINT, _CONSEQUENCE)
     if not room.is_low:
         return Finding(name, Severity.OK, f"store {store} has {size(room.free)} free")
     if room.free:

@@ -101,7 +101,7 @@ async def test_a_failed_read_is_not_absent_and_a_short_one_is_completed(server, 
 async def test_a_beacon_that_is_replaced_during_a_read_is_whole(server, store, folder) -> None:
     for new in ("x", "much longer than the old one"):
         await store.write("beacons/1", b"the old one")
-        server.fault("stat .*beacons/1", "run", f"cd {folder}/beacons; echo {new} > new; mv new 1")
+        server.fault("lstat .*beacons/1", "run", f"cd {folder}/beacons; echo {new} > new; mv new 1")
         assert await store.read("beacons/1") == b"the old one"
 
 

@@ -17,12 +17,13 @@ _MAX_FOLDERS: Final = 8  # open at a time
 
 async def delete_objects(session: Session, folder: Folder, keys: Sequence[str]) -> None:
     """Delete the objects that exist. If one cannot be deleted, the others are tried before SftpFailure is raised."""
-    refusals: list[Reply] = []
+    refusals: list[tuple[str, Reply]] = []
     for batch in _batches(keys):
         with Exchange(session) as exchange:
             refusals += await _delete_batch(exchange, folder, batch)
     if refusals:
-        require(refusals[0], "delete a file")
+        key, reply = refusals[0]
+        require(reply, f"delete {folder.path(key)}")
 
 
 def _batches(keys: Sequence[str]) -> Iterator[list[str]]:
@@ -40,16 +41,16 @@ def _batches(keys: Sequence[str]) -> Iterator[list[str]]:
         yield batch
 
 
-async def _delete_batch(exchange: Exchange, folder: Folder, keys: Sequence[str]) -> list[Reply]:
-    """Delete objects in two round trips, of which the first finds the marker. Returns the replies that refuse."""
+async def _delete_batch(exchange: Exchange, folder: Folder, keys: Sequence[str]) -> list[tuple[str, Reply]]:
+    """Delete objects in two round trips, of which the first finds the marker. Returns each refusal with its key."""
     removes = [packets.remove(folder.path(key)) for key in keys]
     parents = {folder.above(key)[-1] for key in keys}
-    opened = await folder.while_marked(exchange, *map(packets.open_existing, parents))
+    opened = await folder.while_marked(exchange, *map(packets.open_folder, parents))
     existing = [each for each in opened if not each.is_missing]
     syncs = [packets.fsync(each.value()) for each in existing if each.ok]
     deepest_first = sorted({path for key in keys for path in folder.above(key)[1:]}, reverse=True)
     replies = await folder.while_marked(exchange, *removes, *syncs, *map(packets.rmdir, deepest_first))
-    refusals = [each for each in replies[: len(removes)] if not (each.ok or each.is_missing)]
+    refusals = [(key, each) for key, each in zip(keys, replies, strict=False) if not (each.ok or each.is_missing)]
     if not refusals:
         require_synced(existing + replies[len(removes) :][: len(syncs)])
     return refusals

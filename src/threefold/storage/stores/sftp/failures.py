@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from threefold.storage.stores.sftp.packets import FSYNC, HARDLINK, POSIX_RENAME, Reply, Status
-from threefold.storage.stores.store import Unknown
+from threefold.storage.stores.store import Obstructed, Trouble, Unknown
 
 # In a hint, {store} stands for the store's name.
 UNMARKED_HINT: Final = (
@@ -74,6 +74,21 @@ class DiskFailure(SftpFailure):
 
 class WriteFailure(DiskFailure):
     """The server has created a file, but takes no bytes for it."""
+
+
+class ObstructedFailure(SftpFailure):
+    """One file or folder cannot be used, although the server works."""
+
+    def __init__(self, path: str, trouble: Trouble) -> None:
+        hint = "`threefold check` shows the command that repairs it"
+        super().__init__(f"has an entry that {trouble.value}: {path}", hint, Obstructed)
+        self.trouble = trouble
+
+
+def require_rights(reply: Reply, path: str, trouble: Trouble) -> None:
+    """Raise that ``path`` has this trouble if the server has denied a request."""
+    if reply.status == Status.PERMISSION_DENIED:
+        raise ObstructedFailure(path, trouble)
 
 
 def require(reply: Reply, action: str) -> Reply:

@@ -8,15 +8,22 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from typing import Final
 
+from threefold.storage.kinds import leads_to_objects
 from threefold.storage.room import Room
 from threefold.storage.stores.sftp import packets
-from threefold.storage.stores.sftp.failures import OTHER_SERVER_HINT, UNMARKED_HINT, SftpFailure, require
+from threefold.storage.stores.sftp.failures import (
+    OTHER_SERVER_HINT,
+    UNMARKED_HINT,
+    ObstructedFailure,
+    SftpFailure,
+    require,
+    require_rights,
+)
 from threefold.storage.stores.sftp.packets import Attributes, Reply, Request, Status
 from threefold.storage.stores.sftp.session import Exchange
-from threefold.storage.stores.store import Unmarked
+from threefold.storage.stores.store import Trouble, Unmarked
 
 TEMPORARY: Final = ".tmp-"  # the beginning of a temporary file's name
 ABANDONED_S: Final = 600  # a temporary file or an empty folder that has not changed for this long is removed
@@ -32,6 +39,7 @@ class Folder:
         self.marker = f"{self.own}/marker"
         self.room: Room | None = None
         self.written_at = 0  # the server's time of this client's last write; 0 for a reader, which removes nothing
+        self.blocking: set[str] = set()  # the paths at which a FIFO or a device was met
         self._find_marker = packets.stat(self.marker)
 
     def path(self, key: str) -> str:
@@ -39,6 +47,10 @@ class Folder:
         if key and not all(map(is_part_of_key, key.split("/"))):
             raise SftpFailure(f"cannot have an object with the key {key!r}")
         return posixpath.join(self.root, key) if key else self.root
+
+    def key_of(self, path: str) -> str:
+        """Return the key or the prefix that has this path."""
+        return posixpath.relpath(path, self.root)
 
     def above(self, key: str) -> list[str]:
         """Return the folders that lead to an object, from the store's own to the one that contains the object."""
@@ -64,16 +76,27 @@ class Folder:
     def note_room(self, replies: Sequence[Reply]) -> None:
         """Record the answer to `room_requests`."""
         for reply in replies:
-            free = reply.free_bytes() if reply.ok else None
-            self.room = None if free is None else Room(free, used=0, keeps_reserve=False)
+            self.room = reply.room() if reply.ok else None
 
     async def entries(self, exchange: Exchange, path: str) -> dict[str, Attributes]:
         """Return all that is in a folder of the store, and remove what interrupted clients have left there."""
-        (opened,) = await self.while_marked(exchange, packets.opendir(path))
+
+        async def while_searchable(*requests: Request) -> list[Reply]:
+            """OpenSSH silently omits each entry that it cannot examine: on an unmounted disk, or without the right."""
+            *replies, searched = await self.while_marked(exchange, *requests, packets.stat(f"{path}/."))
+            require_rights(searched, path, Trouble.UNREADABLE)
+            if not searched.is_missing:
+                require(searched, "list a folder")
+            return replies
+
+        opened, entry = await self.while_marked(exchange, packets.opendir(path), packets.lstat(path))
         if opened.is_missing:
+            is_object = entry.ok and entry.attributes().is_file and not leads_to_objects(self.key_of(path))
+            if entry.ok and not entry.attributes().is_folder and not is_object:
+                raise ObstructedFailure(path, Trouble.MISPLACED)
             return {}
-        # A server silently omits the entries of a disk that is unmounted meanwhile.
-        found = await read_entries(opened, partial(self.while_marked, exchange))
+        require_rights(opened, path, Trouble.UNREADABLE)
+        found = await read_entries(opened, while_searchable)
         for name, attributes in found.items():
             if name.startswith(TEMPORARY) and self._is_abandoned(attributes):
                 exchange.send(packets.remove(posixpath.join(path, name)))
@@ -88,8 +111,13 @@ class Folder:
 
 
 def is_part_of_key(name: str) -> bool:
-    """Decide whether a name can be part of a key, unlike "..", a temporary file, or a NAS's "@eaDir" and "#recycle"."""
-    return name not in {"", "lost+found"} and name[0] not in ".@#" and "/" not in name and name.isprintable()
+    """Decide whether a name can be part of a key."""
+    return not is_ignored(name) and "/" not in name and name.isprintable()
+
+
+def is_ignored(name: str) -> bool:
+    """Decide whether a name is one such as "..", a temporary file, or a NAS's "@eaDir" and "#recycle"."""
+    return name in {"", "lost+found"} or name[0] in ".@#"
 
 
 async def read_entries(opened: Reply, in_order: Callable[..., Awaitable[list[Reply]]]) -> dict[str, Attributes]:

@@ -14,6 +14,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.storage.kinds import leads_to_objects
+from threefold.storage.stores.sftp.failures import ObstructedFailure
 from threefold.storage.stores.sftp.folder import Folder, is_part_of_key
 from threefold.storage.stores.sftp.session import Exchange, Session
 from threefold.storage.stores.store import ListedObject, Page
@@ -81,6 +83,7 @@ class Lister:
         if walk.folders:  # the page may need no other request
             with Exchange(session) as exchange:
                 await self._folder.while_marked(exchange)
+        await walk.read(prefix)
         await walk.visit(prefix)
         page = Page(tuple(walk.found[:limit]), last=len(walk.found) <= limit)
         if not page.last and limit > 1:  # with a limit of 1, callers only ask whether an object exists
@@ -104,7 +107,7 @@ class _Walk:
 
     async def visit(self, prefix: str) -> None:
         """Add the objects in and below one folder, until there are enough."""
-        await self._read(prefix)
+        await self._read_below(prefix)
         content = self.folders[prefix]
         at_once = 1  # grows while the folders turn out to be small
         for index in range(content.first_after(self.after), len(content.entries)):
@@ -116,11 +119,20 @@ class _Walk:
                 continue
             if entry.key not in self.folders:
                 following = filter(_is_folder, content.entries[index : index + at_once])
-                await asyncio.gather(*(self._read(each.key) for each in following))
+                await asyncio.gather(*(self._read_below(each.key) for each in following))
                 at_once = min(4 * at_once, _FOLDERS_AT_ONCE)
             await self.visit(entry.key)
 
-    async def _read(self, prefix: str) -> None:
+    async def _read_below(self, prefix: str) -> None:
+        """Read a folder that the walk has found. One that cannot be read is left out, unless objects belong there."""
+        try:
+            await self.read(prefix)
+        except ObstructedFailure:
+            if leads_to_objects(prefix.rstrip("/")):
+                raise
+            self.folders[prefix] = _Content([], self.clock.monotonic())
+
+    async def read(self, prefix: str) -> None:
         """Read a folder into ``folders``, unless it is there."""
         if prefix in self.folders:
             return
@@ -130,7 +142,7 @@ class _Walk:
         entries = [
             ListedObject(f"{prefix}{name}" if attributes.is_file else f"{prefix}{name}/", attributes.size)
             for name, attributes in found.items()
-            if is_part_of_key(name)
+            if is_part_of_key(name) and (attributes.is_file or attributes.is_folder or leads_to_objects(prefix + name))
         ]
         self.folders[prefix] = _Content(sorted(entries, key=lambda entry: entry.key), asked_at)
 

@@ -9,8 +9,10 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 from enum import IntEnum
-from stat import S_ISDIR, S_ISREG
+from stat import S_ISDIR, S_ISLNK, S_ISREG
 from typing import Final, NamedTuple
+
+from threefold.storage.room import Room
 
 HARDLINK: Final = "hardlink@openssh.com"
 FSYNC: Final = "fsync@openssh.com"
@@ -21,6 +23,7 @@ VERSION: Final = 3
 
 _NO_ATTRIBUTES: Final = bytes(4)
 _FOR_READING: Final = struct.pack(">I", 0x01)
+_FOR_WRITING: Final = struct.pack(">I", 0x02)
 _FOR_NEW_FILE: Final = struct.pack(">I", 0x02 | 0x08 | 0x20)  # write, create, exclusive
 
 
@@ -33,6 +36,7 @@ class Kind(IntEnum):
     CLOSE = 4
     READ = 5
     WRITE = 6
+    LSTAT = 7
     FSTAT = 8
     OPENDIR = 11
     READDIR = 12
@@ -78,6 +82,7 @@ class Attributes:
     size: int
     mode: int
     modified: int
+    owner: int
 
     @property
     def is_file(self) -> bool:
@@ -86,6 +91,10 @@ class Attributes:
     @property
     def is_folder(self) -> bool:
         return S_ISDIR(self.mode)
+
+    @property
+    def is_link(self) -> bool:
+        return S_ISLNK(self.mode)
 
 
 class Reply:
@@ -135,13 +144,12 @@ class Reply:
             reader.string()  # its version
         return frozenset(found)
 
-    def free_bytes(self) -> int | None:
+    def room(self) -> Room | None:
         """Return the room that `statvfs` has found, or None if the file system states no size."""
         _, block_bytes, blocks, _, free_blocks, files, _, free_files = struct.unpack_from(">8Q", self._fields)
         if not blocks:
             return None
-        has_no_inode = files > 0 and free_files == 0
-        return 0 if has_no_inode else int(block_bytes * free_blocks)
+        return Room(block_bytes * free_blocks, used=0, keeps_reserve=False, inodes=files, free_inodes=free_files)
 
 
 class _Reader:
@@ -172,15 +180,17 @@ class _Reader:
         return self._take(self.number())
 
     def text(self) -> str:
-        """Read a name or a message."""
-        return self.string().decode(errors="replace")
+        """Read a name or a message. A name that is not UTF-8 keeps its bytes."""
+        return self.string().decode(errors="surrogateescape")
 
     def attributes(self) -> Attributes:
         """Read a file's attributes. Flags say which are present; the others are 0."""
         flags = self.number()
         size = self.number(8) if flags & 0x01 else 0
+        owner = 0
         if flags & 0x02:
-            self._take(8)  # owner and group
+            owner = self.number()
+            self._take(4)  # the group
         mode = self.number() if flags & 0x04 else 0
         modified = 0
         if flags & 0x08:
@@ -189,21 +199,31 @@ class _Reader:
         if flags & 0x80000000:
             for _ in range(2 * self.number()):  # names and values of extended attributes
                 self.string()
-        return Attributes(size, mode, modified)
+        return Attributes(size, mode, modified, owner)
 
 
 def _strings(*values: str | bytes) -> bytes:
     """Encode each value after its length."""
     encoded = b""
     for value in values:
-        raw = value.encode() if isinstance(value, str) else value
+        raw = value.encode(errors="surrogateescape") if isinstance(value, str) else value
         encoded += len(raw).to_bytes(4) + raw
     return encoded
 
 
 def open_existing(path: str) -> Request:
-    """Open a file for reading, or a folder for `fsync`."""
+    """Open a file for reading."""
     return Request(Kind.OPEN, _strings(path) + _FOR_READING + _NO_ATTRIBUTES, Kind.HANDLE)
+
+
+def open_folder(path: str) -> Request:
+    """Open a folder for `fsync`. Because of the final slash, a FIFO in its place cannot block the server."""
+    return open_existing(f"{path}/")
+
+
+def open_for_writing(path: str) -> Request:
+    """Open an existing file for writing, which leaves its content as it is."""
+    return Request(Kind.OPEN, _strings(path) + _FOR_WRITING + _NO_ATTRIBUTES, Kind.HANDLE)
 
 
 def open_new(path: str) -> Request:
@@ -229,6 +249,11 @@ def write(handle: bytes, start: int, data: bytes) -> Request:
 def stat(path: str) -> Request:
     """Ask for the attributes of the file that has this path now."""
     return Request(Kind.STAT, _strings(path), Kind.ATTRS)
+
+
+def lstat(path: str) -> Request:
+    """Ask for the attributes of an entry, without following a symbolic link."""
+    return Request(Kind.LSTAT, _strings(path), Kind.ATTRS)
 
 
 def fstat(handle: bytes) -> Request:

@@ -9,13 +9,21 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 
+from threefold.storage.kinds import has_key_form, leads_to_objects
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.sftp import packets
-from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require, require_extensions
+from threefold.storage.stores.sftp.failures import (
+    INVALID,
+    ObstructedFailure,
+    SftpFailure,
+    require,
+    require_extensions,
+    require_rights,
+)
 from threefold.storage.stores.sftp.folder import Folder, require_synced
-from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Status
+from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Reply, Status
 from threefold.storage.stores.sftp.session import Exchange, Pending
-from threefold.storage.stores.store import ABSENT, Gone
+from threefold.storage.stores.store import ABSENT, Gone, Trouble
 
 
 async def read_object(
@@ -30,11 +38,17 @@ async def read_object(
     if must_sync and not can_sync:
         require_extensions(exchange.session.extensions)
     to_sync = folder.above(key) if can_sync and not key.startswith("beacons/") else []
+    await _guard_against_blocking(exchange, folder, path)
     opened, by_path, *folders = await folder.while_marked(
-        exchange, packets.open_existing(path), packets.stat(path), *map(packets.open_existing, to_sync)
+        exchange, packets.open_existing(path), packets.lstat(path), *map(packets.open_folder, to_sync)
     )
-    if opened.is_missing or (by_path.ok and by_path.attributes().is_folder):
+    is_folder = by_path.ok and by_path.attributes().is_folder
+    is_dangling = opened.is_missing and by_path.ok and by_path.attributes().is_link
+    if is_dangling or (is_folder and has_key_form(key) and not leads_to_objects(key)):
+        raise ObstructedFailure(path, Trouble.MISPLACED)  # it may have replaced the object
+    if opened.is_missing or is_folder:
         return ABSENT
+    require_rights(opened, path, Trouble.UNREADABLE)
     handle = require(opened, "open a file").value()
     syncs = [exchange.send(packets.fsync(each.value())) for each in folders if each.ok]
     by_handle = exchange.send(packets.fstat(handle))
@@ -54,6 +68,30 @@ async def read_object(
     if must_sync:
         require_synced([each for each in folders if not each.is_missing] + synced)  # missing: deleted since the open
     return body
+
+
+async def _guard_against_blocking(exchange: Exchange, folder: Folder, path: str) -> None:
+    """Prepare to open a path that may be a FIFO, whose opening would block the server's process permanently.
+
+    Waiting for the file's type would cost every read a round trip. So the first read of a FIFO ends the session, and
+    only the later reads of that path wait. They raise ObstructedFailure.
+    """
+
+    def note_type(asked: Pending) -> None:
+        reply = asked.result()
+        if reply and _blocks(reply):
+            folder.blocking.add(path)
+            exchange.session.end(SftpFailure(ObstructedFailure(path, Trouble.MISPLACED).reason))
+
+    if path not in folder.blocking:
+        exchange.send(packets.stat(path)).add_done_callback(note_type)
+    elif _blocks(await exchange.ask(packets.stat(path))):
+        raise ObstructedFailure(path, Trouble.MISPLACED)
+
+
+def _blocks(found: Reply) -> bool:
+    """Decide by the reply to `packets.stat` whether an entry is neither a file nor a folder."""
+    return found.ok and not (found.attributes().is_file or found.attributes().is_folder)
 
 
 async def _read_range(exchange: Exchange, handle: bytes, start: int, end: int) -> bytes:

@@ -18,19 +18,23 @@ from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
 from threefold.storage.stores.sftp.deleting import delete_objects
-from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require
+from threefold.storage.stores.sftp.failures import INVALID, ObstructedFailure, SftpFailure, require
 from threefold.storage.stores.sftp.folder import ABANDONED_S, Folder
+from threefold.storage.stores.sftp.inspection import Inspection
 from threefold.storage.stores.sftp.link import Link, acquire_link
 from threefold.storage.stores.sftp.listing import Lister
 from threefold.storage.stores.sftp.login import login_of
 from threefold.storage.stores.sftp.reading import read_object
 from threefold.storage.stores.sftp.session import Exchange, Session
 from threefold.storage.stores.sftp.writing import Writer
-from threefold.storage.stores.store import CreateResult, Gone, NotLocked, Page, Unknown
+from threefold.storage.stores.store import CreateResult, Gone, NotLocked, Obstacle, Page, Unknown
 
 T = TypeVar("T")
 _SMALL_BYTES: Final = 256 << 10
 _FEW_KEYS: Final = 8
+_FEW_ENTRIES: Final = 5000
+_PAUSE_PER_ENTRY_S: Final = 0.2
+_MAX_INSPECTION_PAUSE_S: Final = 6 * 3600.0
 _AWAITED_BY_COMMITS: Final = ("log/", "files/journal/")
 _SHOWS_ROOM: Final = "format"  # stores/reserve.py reads this object to learn the room
 
@@ -52,6 +56,7 @@ class SftpStore:
         self._counts_copies = False  # a process that creates objects may count one that it reads as stored
         self._sweep: asyncio.Task[None | Unknown] | None = None
         self._swept_at = -inf
+        self._inspect_at = -inf
 
     @property
     def name(self) -> str:
@@ -100,6 +105,18 @@ class SftpStore:
         return await self._perform(
             lambda session: self._lister.page(session, prefix, after, limit), is_bulk=kind_of(prefix).is_large
         )
+
+    async def obstacles(self) -> Sequence[Obstacle] | Unknown:
+        """Return the entries that the store cannot use. A large store that had none is inspected less often."""
+
+        async def inspect(session: Session) -> Sequence[Obstacle]:
+            inspection = Inspection(session, self._folder)
+            found = await inspection.run()
+            pause_s = 0 if found else (inspection.entries - _FEW_ENTRIES) * _PAUSE_PER_ENTRY_S
+            self._inspect_at = self._clock.monotonic() + min(pause_s, _MAX_INSPECTION_PAUSE_S)
+            return found
+
+        return await self._perform(inspect, is_bulk=True) if self._clock.monotonic() >= self._inspect_at else ()
 
     async def delete(self, keys: Sequence[str]) -> None | Unknown:
         """Delete the objects, and ignore those that are missing."""
@@ -156,6 +173,8 @@ class SftpStore:
             async with chosen as session, session.places:
                 return await operation(session)
         except SftpFailure as failure:
+            if isinstance(failure, ObstructedFailure):
+                self._inspect_at = -inf
             return failure.answer(self._name)
         except struct.error:
             return SftpFailure(INVALID).answer(self._name)

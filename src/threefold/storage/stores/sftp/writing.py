@@ -23,22 +23,25 @@ from weakref import WeakSet
 
 from threefold.kernel.clock import Clock
 from threefold.storage.line import carrier
+from threefold.storage.room import INODES_HINT
 from threefold.storage.stores import hints
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.failures import (
     OTHER_SERVER_HINT,
     DiskFailure,
+    ObstructedFailure,
     SftpFailure,
     WriteFailure,
     require,
     require_extensions,
+    require_rights,
 )
 from threefold.storage.stores.sftp.folder import Folder, require_synced, sync_requests
 from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Reply, Request, Status
 from threefold.storage.stores.sftp.session import Exchange, Pending, Session
 from threefold.storage.stores.sftp.temporary import Spares, TemporaryFile
-from threefold.storage.stores.store import CreateResult, Full
+from threefold.storage.stores.store import CreateResult, Full, Trouble
 
 _FOLDER_ATTEMPTS: Final = 4  # another client can remove a new folder while it is still empty
 _NEARLY_FULL_BYTES: Final = 1 << 20  # a file system refuses writes a little before its last block
@@ -66,13 +69,15 @@ class Writer:
         path = self._folder.path(key)
         async with self._staged(session, key, body, is_urgent=is_urgent) as staged:
             linked, found, *synced = await self._folder.while_marked(
-                staged.file, packets.link(staged.path, path), packets.stat(path), *staged.syncs
+                staged.file, packets.link(staged.path, path), packets.lstat(path), *staged.syncs
             )
             require_synced(synced)
             if linked.ok:
                 return CreateResult.CREATED
             if found.ok and found.attributes().is_file:  # the protocol has no status for "exists"
                 return CreateResult.EXISTS
+            if found.ok:
+                raise ObstructedFailure(path, Trouble.MISPLACED)
             reason = f"cannot create a file exclusively by a hard link: {linked.message()}"
             failure = DiskFailure if linked.status == Status.FAILURE else SftpFailure
             raise failure(reason, OTHER_SERVER_HINT)
@@ -84,7 +89,7 @@ class Writer:
         async with self._staged(session, key, body, is_urgent=False) as staged:
             room = [staged.file.send(each) for each in folder.room_requests(staged.file)]
             renamed, *synced = await folder.while_marked(staged.file, packets.rename(staged.path, path), *staged.syncs)
-            require(renamed, "replace a file")
+            require(renamed, f"replace {path}")
             require_synced(synced)
             folder.note_room([await staged.file.reply(each) for each in room])
 
@@ -135,7 +140,7 @@ class Writer:
         handle = await self._handle_of(file)
         writes = await _send_body(file, handle, body)
         steps = [packets.rename(file.path, path), packets.fsync(handle), packets.stat(path)]
-        steps += map(packets.open_existing, folders)
+        steps += map(packets.open_folder, folders)
         mkdirs: list[Request] = []
         for _ in range(_FOLDER_ATTEMPTS):
             replies = await self._folder.while_marked(file, *mkdirs, *steps)
@@ -149,10 +154,12 @@ class Writer:
         else:
             for made, folder in zip(replies, opened[1:], strict=False):
                 if folder.is_missing:
+                    require_rights(made, folders[-1], Trouble.UNWRITABLE)
                     require(made, "create a folder")
         # If the disk was replaced by a copy, the handle leads to the old disk, and the path to an empty file.
         if moved.is_missing or (found.ok and found.attributes().size != len(body)):
             raise SftpFailure("has lost a file while it was written: its disk may have been replaced")
+        require_rights(moved, folders[-1], Trouble.UNWRITABLE)
         require(moved, "move a file")
         self._folder.written_at = require(found, "find a new file").attributes().modified
         return _Staged(file, path, sync_requests(opened))
@@ -162,6 +169,8 @@ class Writer:
         folder = self._folder
         with Exchange(session) as exchange:
             folder.note_room(await folder.while_marked(exchange, *folder.room_requests(exchange)))
+        if folder.room and folder.room.has_no_inodes:
+            raise SftpFailure("has a full disk: its inodes are used up", INODES_HINT, Full)
         if folder.room and folder.room.free < size + _NEARLY_FULL_BYTES:
             raise SftpFailure("has a full disk", hints.FULL, Full)
         if isinstance(failure, WriteFailure):  # the room of a disk does not show a user's quota
