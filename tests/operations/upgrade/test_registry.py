@@ -170,6 +170,9 @@ async def test_a_sentinel_is_recognised_by_the_name_of_its_host(system: _System)
 async def test_two_silent_stores_or_an_unreadable_registration_hold_a_feature_back(system: _System) -> None:
     assert "too few stores" in await system.held("S1", "S2")
     system.stores["S1"].objects["beacons/version-crm-h"] = b"damaged"
+    assert await system.held() == ""  # a stray file on one store
+    assert "crm-h" in await system.held("S3")
+    system.stores["S2"].objects["beacons/version-crm-h"] = b"damaged"
     assert "crm-h" in await system.held()
 
 
@@ -298,10 +301,10 @@ async def test_a_damaged_notice_is_no_answer_while_a_store_is_silent(system: _Sy
 
 async def test_an_acceptance_is_for_one_system_and_one_part(system: _System) -> None:
     await write_notice(system.stores, KEYRING, CLOCK, UpgradeNotice(successor=Successor(1, 8, "upgraded")))
-    assert (await part_for_successor(system.stores, KEYRING, part=1, protected=7, primary=8)).successor == 8
+    assert (await part_for_successor(system.stores, KEYRING, part=1, systems=[7], primary=8)).successor == 8
     for part, primary in ((1, 9), (3, 8)):
         with pytest.raises(Refused, match="another database"):
-            await part_for_successor(system.stores, KEYRING, part=part, protected=7, primary=primary)
+            await part_for_successor(system.stores, KEYRING, part=part, systems=[7], primary=primary)
 
 
 @pytest.mark.parametrize(("other", "expected"), [("crm", True), ("sentinel", False), ("standby", False)])
