@@ -81,6 +81,16 @@ class Line:
             text = text.replace(f"{before}127.0.0.1:", f"{before}{self.address}:")
         return text
 
+    def limit(self, port: int, action: str = "REJECT") -> None:
+        """Adds the rules of `ufw limit`, as ufw 0.36 writes them in backend_iptables.py. Its action is REJECT."""
+        new = f"-i near -p tcp --dport {port} -m conntrack --ctstate NEW -m recent --name port{port}"
+        _run(self.router, f"iptables -A FORWARD {new} --set")
+        _run(self.router, f"iptables -A FORWARD {new} --update --seconds 30 --hitcount 6 -j {action}")
+
+    def set_banned(self, port: int, *, banned: bool = True) -> None:
+        """Refuses all connections to ``port``, as fail2ban does, or ends that."""
+        _run(self.router, f"iptables {'-I' if banned else '-D'} FORWARD -i near -p tcp --dport {port} -j REJECT")
+
     def set_silent(self, port: int, *, silent: bool = True) -> None:
         """Loses all packets from the server on ``port``, as if its machine had failed, or ends that."""
         _run(self.router, f"iptables {'-I' if silent else '-D'} FORWARD -i far -p tcp --sport {port} -j DROP")

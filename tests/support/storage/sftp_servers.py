@@ -115,6 +115,13 @@ class SftpServer:
         address = f"@{host or self.host}:{port or self.port}"
         return replace(config, url=config.url.replace(f"@{self.host}:{self.port}", address))
 
+    def admits_sftp_by_hand(self, host: str) -> bool:
+        """Whether OpenSSH's own client logs in at this address of the server."""
+        options = ["StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "IdentityAgent=none"]
+        command = [_program("sftp"), "-b", "-", "-F", "/dev/null", "-i", str(self.key_file), "-P", str(self.port)]
+        command += [*(f"-o{each}" for each in options), f"{self.user}@{host}"]
+        return subprocess.run(command, input=b"pwd", capture_output=True, check=False).returncode == 0
+
     def fault(self, pattern: str, *action: str) -> None:
         """Needs ``filtered=True``, like `requests`; see sftp_filter.py."""
         (self.home / "next-fault").write_text("\n".join([pattern, *action]))

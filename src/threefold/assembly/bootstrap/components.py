@@ -52,7 +52,7 @@ from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.new_keys import KeyFollower
 from threefold.storage.stores.observed import ObservedStore
-from threefold.storage.stores.opening import StoreConfig, open_store, shares_objects
+from threefold.storage.stores.opening import StoreConfig, await_turns, open_store, shares_objects
 from threefold.storage.stores.store import ObjectStore
 
 _MIN_CALM_SITE_GONE_S = 8.0
@@ -198,6 +198,7 @@ async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, Ob
     followers = [_key_follower(settings, stores[config.name], config, clock) for config in configs]
     following = [asyncio.create_task(each.run()) for each in followers]
     try:
+        await await_turns(configs)
         yield stores, health, clock
     finally:
         await cancel_and_wait(*following)
