@@ -9,6 +9,11 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from tests.support.waiting import Polls
+from threefold.kernel.network import resolver
+
+_NAMES = {"store.test", "localhost"}
+
 
 @dataclass
 class NameServer:
@@ -24,7 +29,7 @@ def name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
     server, real = NameServer(), socket.getaddrinfo
 
     def getaddrinfo(host, *arguments, **options):
-        if host not in {"store.test", "localhost"} or options.get("flags", 0) & socket.AI_NUMERICHOST:
+        if host not in _NAMES or options.get("flags", 0) & socket.AI_NUMERICHOST:
             return real(host, *arguments, **options)
         server.answers.wait()
         if server.error:
@@ -35,3 +40,6 @@ def name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
     server.answers.set()
     yield server
     server.answers.set()
+    for _ in Polls("the end of the lookups, which the next test would share"):
+        if not any(query[0] in _NAMES for query in resolver._running.copy()):
+            break

@@ -75,6 +75,16 @@ async def test_the_remembered_address_serves_until_the_name_server_says_otherwis
     await until(lambda: Ledger("store.test", port, _CLOCK).read().address == "127.0.0.3", "the late answer")
 
 
+async def test_a_slow_name_server_is_awaited_if_the_remembered_address_is_dead(port, name_server) -> None:
+    Ledger("store.test", port, _CLOCK).update(lambda own: replace(own, address="127.0.0.2", address_at=0.0))
+    name_server.addresses = ["127.0.0.2", "127.0.0.3"]
+    name_server.answers.clear()
+    asyncio.get_running_loop().call_later(3, name_server.answers.set)
+    process = Dialer("store.test", port, _CLOCK)
+    with await process.in_turn(Role.URGENT, "key", 2, has_tried=False, on_decided=lambda: None) as line:
+        assert line.getpeername()[0] == "127.0.0.3"
+
+
 async def test_the_certificate_is_checked_at_a_remembered_address(name_server, tmp_path) -> None:
     made = make_certificate(tmp_path / "tls")  # for localhost and 127.0.0.1
     ours, trusted = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cafile=made.authority)

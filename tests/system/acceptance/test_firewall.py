@@ -23,7 +23,7 @@ from threefold.storage.stores.connecting.ledger import FOLDER_VARIABLE
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
-_WAITS = "whose firewall limits connections"
+_WAITS = "whose firewall seems to limit logins"
 
 
 @pytest.mark.parametrize(("action", "story"), [("REJECT", "recover"), ("DROP", "replace")])

@@ -106,8 +106,7 @@ class Connections:
         self._login_s = 0.0
         self._login_at = -inf
         self._waits_began: list[float] = []
-        self._waited_s = 0.0
-        self._waited_valid_until = -inf
+        self._waited: list[tuple[float, float]] = []  # each duration, and until when it counts
 
     def observe(self, ports: Iterable[int]) -> None:
         """Count the connections to these ports as connections to stores."""
@@ -139,13 +138,13 @@ class Connections:
         finally:
             self._waits_began.remove(began)
         if (took_s := seconds_since(began)) > _QUICK_WAIT_S:
-            self._waited_s = max(took_s, self._recent_wait_s())
-            self._waited_valid_until = max(self._waited_valid_until, kernel_time() + valid_s)
+            now = kernel_time()
+            self._waited = [*(each for each in self._waited if each[1] > now), (took_s, now + valid_s)]
 
     def _recent_wait_s(self) -> float:
         """Return the duration of the longest wait that is under way or still counts, or 0."""
         waiting_s = seconds_since(self._waits_began[0]) if self._waits_began else 0.0
-        waited_s = self._waited_s if kernel_time() < self._waited_valid_until else 0.0
+        waited_s = max((took_s for took_s, until in self._waited if until > kernel_time()), default=0.0)
         return max(waiting_s if waiting_s > _QUICK_WAIT_S else 0.0, waited_s)
 
     def to(self, ports: Collection[int]) -> list[Connection]:

@@ -55,7 +55,7 @@ async def test_a_command_waits_out_the_limit_and_the_administrator_then_gets_in(
         assert await _command(config, notes) is ABSENT
         if notes:
             break
-    assert f"for {line.address}, whose firewall limits connections" in notes[0]
+    assert f"for {line.address}, whose firewall seems to limit logins" in notes[0]
     for _ in range(2):
         assert await _command(config) is ABSENT
     assert await _command(config, role=Role.URGENT) is ABSENT
@@ -102,6 +102,13 @@ async def test_the_login_of_a_command_ends_the_pause_of_another_process(start, c
     login._experiences.update(of_resident)
     await outlast(link._ASK_INTERVAL_S)
     assert await resident.read("format") is ABSENT
+
+
+async def test_a_mistyped_password_does_not_pause_the_right_one(start, connect) -> None:
+    server = start(password=True)
+    assert await _read(server.config) is ABSENT
+    assert "refuses the password" in (await connect(server.config, secret_access_key="typo").read("format")).reason
+    assert await _read(server.config) is ABSENT
 
 
 async def test_a_server_that_drops_new_logins_is_explained(start) -> None:

@@ -128,7 +128,7 @@ class Dialer:
                     raise Held(turn)
                 if now > noted_until and turn.until - now > 1:
                     noted_until = turn.until
-                    text = f"waiting {ceil(turn.until - now)} s for {self.host}, whose firewall limits connections"
+                    text = f"waiting {ceil(turn.until - now)} s for {self.host}, whose firewall seems to limit logins"
                     CALLER.get().note(Waiting(text))
                 await self._clock.sleep(_POLL_S * (0.5 + self._clock.random()))
                 turn = ask()
@@ -165,16 +165,19 @@ class Dialer:
         """Make the attempt, and record its outcome. Raises OSError."""
         known = self._ledger.read()
         sent_at = inf
-        timer: asyncio.TimerHandle | None = None
+        loop = asyncio.get_running_loop()
+        timers: list[asyncio.TimerHandle] = []
 
         def on_sent() -> None:
-            nonlocal sent_at, timer
+            nonlocal sent_at
             sent_at = self._clock.monotonic()
-            if not policy.may_be_dropped(known, sent_at):
-                timer = asyncio.get_running_loop().call_later(_ANSWER_S, on_decided)
+            if policy.may_be_dropped(known, sent_at):  # repeated packets prolong a ban, so no other wait extends this
+                limit.reschedule(loop.time() + seconds + 2 * CONNECTIONS.delay_s())
+            else:
+                timers.append(loop.call_later(_ANSWER_S, on_decided))
 
         try:
-            async with Peer({self.port}).limit(seconds):
+            async with asyncio.timeout(None) as limit, Peer({self.port}).limit(seconds):
                 connected = await self._connect(known.address, on_sent)
         except OSError as error:
             is_unsent = sent_at == inf or error.errno == errno.ENETUNREACH
@@ -185,13 +188,16 @@ class Dialer:
                 self._record(Outcome.SILENT, attempt)
             raise
         finally:
-            if timer:
+            for timer in timers:
                 timer.cancel()
         self._record(Outcome.OK, attempt)
         return connected
 
     async def _connect(self, remembered: str, on_sent: Callable[[], None]) -> socket.socket:
-        """Connect to the first address that answers. ``on_sent`` is called before the first packet. Raises OSError."""
+        """Connect to the first address that answers. ``on_sent`` is called when addresses are tried. Raises OSError."""
+        if not is_name(self.host):
+            on_sent()
+            return await connect_to_first([self.host], self.port)
         lookup = asyncio.create_task(addresses_of(self.host))
         self._late_lookups.add(lookup)
         lookup.add_done_callback(self._late_lookups.discard)
@@ -200,17 +206,19 @@ class Dialer:
             await asyncio.wait([lookup], timeout=HEAD_START_S)
             if not lookup.done() or getattr(lookup.exception(), "errno", None) == socket.EAI_AGAIN:
                 on_sent()
-                ways = [partial(connect_to_first, [remembered], self.port), partial(self._others, lookup, remembered)]
-                return await first_success(ways)
-        with CONNECTIONS.allowing_for(_LOOKUP_VALID_S):
-            addresses = await asyncio.shield(lookup)
-        on_sent()
-        return await connect_to_first(sorted(addresses, key=lambda each: each != remembered), self.port)
+                others = partial(self._by_lookup, lookup, on_sent, without=remembered)
+                return await first_success([partial(connect_to_first, [remembered], self.port), others])
+        return await self._by_lookup(lookup, on_sent, first=remembered)
 
-    async def _others(self, lookup: asyncio.Task[list[str]], remembered: str) -> socket.socket:
-        """Connect to one of the other addresses, once the name server has answered. Raises OSError."""
-        addresses = await asyncio.shield(lookup)
-        return await connect_to_first([each for each in addresses if each != remembered], self.port)
+    async def _by_lookup(
+        self, lookup: asyncio.Task[list[str]], on_sent: Callable[[], None], *, first: str = "", without: str = ""
+    ) -> socket.socket:
+        """Connect to one of the host's addresses, once the name server has answered. Raises OSError."""
+        with CONNECTIONS.allowing_for(_LOOKUP_VALID_S):
+            addresses = [each for each in await asyncio.shield(lookup) if each != without]
+        if addresses:
+            on_sent()
+        return await connect_to_first(sorted(addresses, key=lambda each: each != first), self.port)
 
     def _follow_lookup(self, remembered: str, lookup: asyncio.Task[list[str]]) -> None:
         """Replace a remembered address that the name no longer has, although the old server may still answer."""

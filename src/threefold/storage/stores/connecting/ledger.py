@@ -48,13 +48,12 @@ class Ledger:
 
     def read(self, *, with_others: bool = True) -> History:
         """Return the machine's history. Without ``with_others``, it has only the files that are trusted."""
-        histories = [self._read_own()]
+        trusted = {self._own.name, f"{self._prefix}0"}
+        histories = [self._read_own(), *map(self._read_file, trusted - {self._own.name})]
         with suppress(OSError):
-            for name in os.listdir(self._folder):  # noqa: PTH208 (the folder may have many files)
-                if name == f"{self._prefix}0" and name != self._own.name:
-                    histories.append(self._read_file(name))
-                elif with_others and name.startswith(self._prefix) and name != self._own.name:
-                    histories.append(policy.untrusted(self._read_file(name), self._clock.monotonic()))
+            names = os.listdir(self._folder) if with_others else []  # noqa: PTH208 (it may have many files)
+            others = [name for name in names if name.startswith(self._prefix) and name not in trusted]
+            histories += [policy.untrusted(self._read_file(name), self._clock.monotonic()) for name in others]
         return policy.merged(histories)
 
     def update(self, change: Callable[[History], History]) -> None:

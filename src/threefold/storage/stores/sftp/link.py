@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
@@ -40,7 +40,7 @@ class Link:
     def __init__(self, login: Login, clock: Clock) -> None:
         self.loop = asyncio.get_running_loop()
         self.users = 0
-        self.is_kept = False  # until its caller ends
+        self._kept_by: AsyncExitStack | None = None
         self._login = login
         self._clock = clock
         self._connection: Connection | None = None
@@ -118,6 +118,13 @@ class Link:
             carrier.announce(tcp.fileno())
         return session
 
+    def keep(self, at_end: AsyncExitStack) -> None:
+        """Stay open until ``at_end`` closes, also while no store uses this link."""
+        if self._kept_by is not at_end:
+            self._kept_by = at_end
+            self.users += 1
+            at_end.push_async_callback(self.release)
+
     async def release(self) -> None:
         """Close the connections if no other store uses them."""
         self.users -= 1
@@ -134,10 +141,8 @@ def acquire_link(login: Login, clock: Clock) -> Link:
     """Return the running event loop's link for a login. The caller releases it."""
     link = _links.setdefault((login, asyncio.get_running_loop()), Link(login, clock))
     link.users += 1
-    if (at_end := CALLER.get().at_end) and not link.is_kept:
-        link.is_kept = True
-        link.users += 1
-        at_end.push_async_callback(link.release)
+    if at_end := CALLER.get().at_end:
+        link.keep(at_end)
     return link
 
 

@@ -238,6 +238,8 @@ class Handshake(asyncssh.SSHClient):
         """Open a TCP connection when it is this process's turn. Raises SftpFailure."""
         experience = self._experience
         is_first = self.connected_at == inf  # a further connection of one attempt follows without a pause
+        # The label does not tell two passwords of a user apart, and a mistyped one must not pause the right one.
+        keeps_pauses = experience.has_tried and bool(self._login.key or experience.failure)
         self.connected_at = inf
         self.ssh = None
         try:
@@ -245,7 +247,7 @@ class Handshake(asyncssh.SSHClient):
                 self._role,
                 self._login.label,
                 self._login.silence_s,
-                has_tried=is_first and experience.has_tried,
+                has_tried=is_first and keeps_pauses,
                 on_decided=self.is_admitted.set,
             )
         except Held as held:
