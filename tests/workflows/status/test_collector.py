@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.storage.memory import MemoryStore
+from threefold.assembly.bootstrap.components import open_unchecked
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.operations.status.json_form import status_json
 from threefold.setup.create import create_home
@@ -23,7 +24,7 @@ from threefold.workflows.status import collector as status
 
 async def _json_with_empty_stores(folder: Path) -> dict[str, Any]:
     await asyncio.to_thread(create_home, folder)
-    async with status.open_for_status(Home.at(folder).settings, None) as parts:
+    async with open_unchecked(Home.at(folder).settings) as parts:
         stores: Any = {name: MemoryStore(name) for name in parts.stores}
         found = await status.read_status(replace(parts, stores=stores, all_stores=stores))
     return json.loads(json.dumps(status_json(found)))
@@ -43,6 +44,17 @@ async def test_an_unreadable_log_is_reported_as_trouble(
     monkeypatch.setattr(status, "read_recovery_points", AsyncMock(side_effect=error))
     answer = await _json_with_empty_stores(tmp_path)
     assert (answer["protected"], answer["log"], answer["trouble"]) == (False, None, "the log has a hole")
+
+
+async def test_the_primary_gets_time_although_slow_stores_have_used_it_up(tmp_path: Path, monkeypatch) -> None:
+    ask = AsyncMock(side_effect=Unavailable("no primary"))
+    monkeypatch.setattr(status.PrimaryLink, "ask", ask)
+    await asyncio.to_thread(create_home, tmp_path)
+    async with open_unchecked(Home.at(tmp_path).settings) as parts:
+        queries = status._Queries(parts, 0.0)
+        queries._deadline -= 10
+        await queries._query_primary(parts.settings.system.dsn)
+    assert ask.call_args.args[0] > 0.5
 
 
 def test_it_needs_nothing_of_the_command_line() -> None:

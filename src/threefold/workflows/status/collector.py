@@ -458,7 +458,8 @@ class _Queries:
     async def _query_primary(self, dsn: str) -> PrimaryAnswer | ThreefoldError:
         try:
             primary, several = self._primary(dsn)
-            within = self._deadline - self._clock.monotonic() + (_HOST_CHOICE_S if several else 0.0)
+            left_s = max(self._deadline - self._clock.monotonic(), _MIN_TIMEOUT_S)  # slow stores may have used it up
+            within = left_s + (_HOST_CHOICE_S if several else 0.0)
             if self._memory.links is not None and not several:  # of several hosts, the primary is chosen each time
                 return await self._memory.links.ask(primary, self._clock, within)
             with closing(PrimaryLink(primary, self._clock, "threefold status")) as link:
