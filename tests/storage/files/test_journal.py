@@ -151,3 +151,21 @@ async def test_every_changed_byte_and_another_key_are_detected(stores):
                     check_object(key, damaged, stores.keyring)
             with pytest.raises(Damaged):
                 check_object(key, body, Keyring(bytes(32)))
+
+
+@pytest.mark.parametrize("content", ["noise", "copy"])
+async def test_stray_files_at_the_next_keys_stop_neither_an_agent_nor_the_next_one(stores, tmp_path, content):
+    s1, s2, _ = stores.stores.values()
+    body = s1.objects[LAST] if content == "copy" else b"stray" * 99
+    strays = [object_keys.slot_key("attachments", run, slot) for run in (1, 2, 3) for slot in (1, 3, 99)]
+    strays += [object_keys.numbered(kind, "attachments", 3) for kind in ("runs", "claims", "manifests")]
+    s1.objects = dict.fromkeys(strays, body) | s1.objects
+    files = dict(FILES)
+    for agent in range(2):
+        async with keeping(stores.another(), tmp_path) as running:
+            for number in range(4):
+                files[f"{agent}-{number}"] = b"new"
+                write_files(tmp_path, {f"{agent}-{number}": b"new"})
+                await running.commit()
+    assert await stored_contents(stores.another()) == files
+    assert [key for key, each in s2.objects.items() if each == body] in ([], [LAST])

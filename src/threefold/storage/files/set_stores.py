@@ -42,6 +42,7 @@ _FIRST_READ_BYTES: Final = 4096
 _READ_BYTES: Final = 8 * 2**20
 _PAUSES_S: Final = (0.05, 2.0)
 _LISTING_PAUSES_S: Final = (0.1, 0.2, 0.4, 0.8, 1.6)
+_STRAY_WAIT_S: Final = 5.0  # for the third store, if another one has a stray file under the key
 _ABSENCE_GRACE_S: Final = 0.5  # the third store may have the only copy of an entry that was never confirmed
 _PRESENCE_GRACE_S: Final = 0.05  # cancelling a request costs its connection
 _STAGGER_S: Final = 2.0
@@ -314,6 +315,8 @@ class SetStores:
         There is no time limit. The third copy continues in the background. If ``decided`` is given, it says
         instead when the answers are enough, and only stores that vote are written to. An object that is not
         ``awaited`` leaves the line to commits.
+
+        Without ``decided``, a stray file on one store is not among the answers if the other two take the object soon.
         """
         voters = decided is not None
         copies = OrderedCopies(self.stores.values(), key, body, awaited=awaited, prompt=self.prompt)
@@ -329,6 +332,11 @@ class SetStores:
             while pending and not is_enough():
                 done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 answers += [answer for task in done if (answer := task.result()) is not None]
+            if not decided and (own := self._without_stray(key, answers)) is not None:
+                if pending and len(own) < QUORUM:
+                    done, pending = await asyncio.wait(pending, timeout=_STRAY_WAIT_S)
+                    own += [answer for task in done if (answer := task.result()) is not None]
+                answers = own if len(own) >= QUORUM else answers
         except BaseException:
             await cancel_and_wait(*pending)
             raise
@@ -336,6 +344,19 @@ class SetStores:
         for task in pending:
             self._third_copies.keep(task, copies)
         return answers
+
+    def _without_stray(self, key: str, answers: Sequence[Stored | KeyTaken]) -> list[Stored | KeyTaken] | None:
+        """Return the other answers if exactly one shows foreign bytes, and those are no object of any writer."""
+        taken = [each for each in answers if isinstance(each, KeyTaken)]
+        if len(taken) != 1:
+            return None
+        try:
+            objects.check_object(key, taken[0].existing, self.keyring)
+        except UnknownMasterKey:  # a writer with a newer master key
+            return None
+        except Damaged:
+            return [each for each in answers if isinstance(each, Stored)]
+        return None
 
     async def put(self, key: str, body: bytes, *, awaited: bool = True) -> bool:
         """Create an object on two stores, and return False if one of them has other bytes. Raises Unavailable."""
