@@ -358,4 +358,4 @@ def test_all_tests_continue_after_a_ci_run_and_keep_their_results_in_the_next(ma
 
 
 def test_a_command_that_overruns_is_killed() -> None:
-    assert not checkout._succeeds(["sh", "-c", "tail -f /dev/null; true"], 0)
+    assert not checkout._succeeds(["tail", "-f", "/dev/null"], 0)
