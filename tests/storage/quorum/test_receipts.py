@@ -14,6 +14,8 @@ from threefold.engine.health import rollbacks
 from threefold.storage.quorum.object_keys import FORMAT, slot_key
 from threefold.storage.quorum.receipts import rollback_reason
 from threefold.storage.quorum.trim import trim
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import Unknown, Unreadable
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -82,6 +84,15 @@ async def test_a_store_that_lacks_only_its_last_entry_confirms_nothing(here):
     here.stores["S1"].restart(here.image)
     assert not await here.offer()
     assert here.leading.writer.gate.rolled_back == {"S1": slot_key(1, 2)}
+
+
+async def test_a_client_with_a_new_access_key_counts_as_a_new_connection():
+    first, second = Server("S1"), Server("S1")
+    first.reconnections = second.reconnections = 1
+    store = ObservedStore(first, CLOCK, HealthBook(["S1"]))
+    before = store.reconnections
+    await store.use(second)
+    assert store.reconnections != before
 
 
 async def test_a_failed_check_counts_for_nothing_and_is_repeated(here):

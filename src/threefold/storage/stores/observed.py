@@ -112,6 +112,7 @@ class ObservedStore:
         self._in_flight = 0
         self._streams: WeakSet[_MovableStream] = WeakSet()
         self._earlier: ObjectStore | None = None  # the client before `use`, which may still have requests in flight
+        self._earlier_reconnections = 0
         self.key_trouble = ""  # why the store's present access key is not in use (new_keys.py)
 
     @property
@@ -125,8 +126,8 @@ class ObservedStore:
 
     @property
     def reconnections(self) -> int:
-        """Return how often the wrapped store has connected anew."""
-        return reconnections(self._store)
+        """Return how often the wrapped store has connected anew. A change to another client counts too."""
+        return self._earlier_reconnections + reconnections(self._store)
 
     @property
     def hangs(self) -> bool:
@@ -143,6 +144,7 @@ class ObservedStore:
     async def use(self, store: ObjectStore) -> None:
         """Send all further requests and streams through ``store``, which is another client of the same bucket."""
         unused = self._earlier
+        self._earlier_reconnections = self.reconnections + 1
         self._earlier = self._store
         self._store = store
         for stream in list(self._streams):

@@ -186,7 +186,7 @@ class ObjectStore(Protocol):
         ...
 
     async def erase(self, key: str) -> None | Locked | Unknown:
-        """Delete the object permanently: in a versioned bucket, its current version. Used only by checks."""
+        """Delete the object permanently: in a versioned bucket, its current version."""
         ...
 
     async def close(self) -> None:
