@@ -101,13 +101,13 @@ def stops_waiting_for_a_ready_heir() -> Any:
 @pytest.mark.parametrize(
     ("fault", "known_seed"),  # the seed that is known to detect the fault is tried first
     [
-        (names_no_heir, 1),
-        (does_not_repeat_the_heirs, 6),
-        (asks_only_before_the_claim, 20),
-        (admits_every_later_timeline, 6),
-        (takes_a_restarted_server_for_the_newest_heir, 114),
+        (names_no_heir, 3),
+        (does_not_repeat_the_heirs, 4),
+        (asks_only_before_the_claim, 34),
+        (admits_every_later_timeline, 4),
+        (takes_a_restarted_server_for_the_newest_heir, 13),
         (promotes_without_the_second_fence, 3),
-        (stops_waiting_for_a_ready_heir, 3),
+        (stops_waiting_for_a_ready_heir, 4),
     ],
 )
 def test_a_broken_fence_is_detected(fault: Callable[[], AbstractContextManager[Any]], known_seed: int) -> None:

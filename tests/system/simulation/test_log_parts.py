@@ -107,7 +107,7 @@ def trims_earlier_parts() -> Any:
 @pytest.mark.parametrize(
     ("fault", "known_seed"),  # the seed that is known to detect the fault is tried first
     [
-        (ignores_the_tail, 223),
+        (ignores_the_tail, 136),
         (drops_earlier_parts, 8),
         (drops_successors, 8),
         (reuses_segment_names, 4),

@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import patch
 
 from tests.system.simulation.protocol_faults.patching import patched
-from threefold.storage.quorum import appender
+from threefold.storage.quorum import appender, bundled_slots
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.bundles import Bundler
 from threefold.storage.quorum.constants import WIDE_WINDOW
@@ -60,7 +60,10 @@ def counts_the_resting_store() -> Any:
 
 
 def counts_a_short_bundle() -> Any:
-    """A resting store that has to take part gets a bundle instead of each slot, and that counts as a copy."""
+    """A resting store that has to take part gets a bundle instead of each slot, and that counts as a copy.
+
+    The readers are those of an earlier build, which do not look into a bundle for an empty slot.
+    """
 
     def wake_with_a_bundle(self: Dispatcher, store: str) -> None:
         self.bundler.closed += [ShortBundle(store, [entry]) for entry in self._held]
@@ -77,7 +80,11 @@ def counts_a_short_bundle() -> Any:
 
     @contextmanager
     def both() -> Iterator[None]:
-        with patched(Appender, "_stored", make), patch.object(Dispatcher, "_wake", wake_with_a_bundle):
+        with (
+            patched(Appender, "_stored", make),
+            patch.object(Dispatcher, "_wake", wake_with_a_bundle),
+            patch.object(bundled_slots, "_doubted_slots", lambda *_: []),
+        ):
             yield
 
     return both()
