@@ -57,6 +57,18 @@ def test_make_test_leaves_out_a_slow_file_unless_it_is_named(tmp_path: Path, sel
     assert run_ci(tmp_path, slow, options, selection, jobs=1)[:2] == (True, runs)
 
 
+@pytest.mark.parametrize(("order", "runs"), [("first last", "sfl"), ("last first", "slsf")])
+def test_an_earlier_slow_test_gets_new_servers_after_a_later_one(tmp_path: Path, order: str, runs: str) -> None:
+    tests = (
+        "pytestmark = pytest.mark.slow\n"
+        "@pytest.fixture(scope='module')\ndef servers(): fails(None, 's', 0)\n"
+        "def test_first(servers): fails(None, 'f', 0)\n"
+        "def test_last(servers): fails(None, 'l', 0)\n"
+    )
+    (tmp_path / "list").write_text("".join(f"test_it.py::test_{name}\n" for name in order.split()))
+    assert run_ci(tmp_path, tests, "--only=list")[:2] == (True, runs)
+
+
 def test_only_the_test_that_timed_out_is_repeated(tmp_path: Path) -> None:
     others = (
         "def test_fine(): fails(None, 'f', 0)\n"

@@ -36,6 +36,17 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         path.write_text("".join(f"{name}\t{its}\n" for name, its in marks.items()))
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+    """Ends the servers that a file's tests share, if the worker goes on with an earlier test of that file.
+
+    Workers take slow tests from each other in any order, and the last test of a file may damage its servers.
+    """
+    goes_back = nextitem is not None and nextitem.path == item.path and nextitem.location[1] < item.location[1]
+    if goes_back and item.get_closest_marker("slow"):
+        item.session._setupstate.teardown_exact(item.getparent(pytest.Module).parent)
+
+
 def _has_passed(report: pytest.TestReport) -> bool:
     return report.when == "call" and (report.passed or (report.skipped and hasattr(report, "wasxfail")))
 

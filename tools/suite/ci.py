@@ -107,7 +107,11 @@ def run_ci(suite: Suite, plan: Plan, began: float) -> bool:
     changed = fitting(plan.changed, (changed_end - time.time()) / factor)
     if not (checkout.prepare(changed, stop_at) and run_until(changed_end, "changed areas", changed)):
         return _failed(plan)
-    if not run_until(began + LIMIT_S, f"part {plan.part}", plan.turn):
+    # The choice is made in the plan's order, because pytest gets the same tests last in every run.
+    left_s = (began + LIMIT_S - time.time()) / factor + IMAGES_S * needs_images(plan.turn)
+    turn = plan.turn if seconds_of(plan.turn) <= left_s else fitting(plan.turn, left_s)
+    suite.record.forget(case.name for case in plan.turn)
+    if not run_until(began + LIMIT_S, f"part {plan.part}", turn):
         return _failed(plan)
     passed = suite.record.passed(also_with_other_code=True)
     ran = sum(case.name in passed for case in changed)
