@@ -73,6 +73,8 @@ async def test_a_slow_store_is_awaited_and_a_silent_one_is_not_one_without_a_for
         return Unknown("timed out")
 
     monkeypatch.setattr(stores["S2"], "read", slowly)
+    stores["S3"].objects["beacons/fork"] = b"damaged"
+    assert await stored.read_open() == fork
     monkeypatch.setattr(stores["S3"], "read", no_answer)
     assert await stored.read_open() == fork
     monkeypatch.setattr(stores["S2"], "read", no_answer)

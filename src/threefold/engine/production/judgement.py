@@ -28,6 +28,7 @@ from threefold.storage.stores.store import ObjectStore
 
 SESSION: Final = "standing by threefold"  # a name that begins with ours would wake an idle leader
 _TIMEOUT_S: Final = 5.0
+_LATER_RECORD_S: Final = 0.5  # how long the other stores are awaited once one has shown a successor
 _POSTMASTER_SQL: Final = f"""
 SELECT {STARTED_SQL} AS started,
        EXISTS (SELECT FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid
@@ -93,20 +94,24 @@ async def find_successor(
     connecting = ReplicationLink.connect(primary.dsn, application_name=SESSION, connect_timeout_s=_TIMEOUT_S)
     async with await connecting as link:
         heard: list[Succession] = []
-        reads = [asyncio.create_task(records_on(store, keyring)) for store in stores.values()]
-        answers = iter(asyncio.as_completed(reads))
+        pending = {asyncio.create_task(records_on(store, keyring)) for store in stores.values()}
         try:
             while True:
                 chain = completed(known, heard)
                 server = await ServerMarks(primary.slot).read_server(link, chain)
                 standing = standing_of(server, chain, LogHead())
-                if standing.by is not None and not is_chosen(server, chain):  # else a later record may name it
-                    return Judgement(standing, server, chain, leader=None)
-                if (answer := next(answers, None)) is None:
-                    return None
-                heard += await answer
+                is_replaced = standing.by is not None and not is_chosen(server, chain)
+
+                # Another store may have a later record, which names this server again.
+                answered: set[asyncio.Task[list[Succession]]] = set()
+                if pending:
+                    wait_s = _LATER_RECORD_S if is_replaced else None
+                    answered, pending = await asyncio.wait(pending, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+                if not answered:
+                    return Judgement(standing, server, chain, leader=None) if is_replaced else None
+                heard += [record for task in answered for record in task.result()]
         finally:
-            await cancel_and_wait(*reads)
+            await cancel_and_wait(*pending)
 
 
 async def read_postmaster(dsn: str) -> Postmaster | None:

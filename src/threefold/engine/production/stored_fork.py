@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from datetime import datetime
@@ -20,7 +20,7 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.requests import Answers, FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.slot_view import GRACE_S
-from threefold.storage.stores.beacons import decode_copies, write_beacon
+from threefold.storage.stores.beacons import BeaconCopies, decode_copies, write_beacon
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable
 
 KEY: Final = "beacons/fork"
@@ -91,8 +91,8 @@ class StoredFork:
 
     async def _read(self) -> OpenFork | None:
         """Return the newest note, or None if there is none. Raises Unavailable if that is unknown."""
-        answers = await Driver(self._stores, self._clock).run(_ask(tuple(self._stores)), timeout_s=_TIMEOUT_S)
-        copies = decode_copies(answers, lambda body: _FORMAT.open(body, KEY, self._keyring, _fork_from))
+        asking = _ask(tuple(self._stores), lambda body: _FORMAT.open(body, KEY, self._keyring, _fork_from))
+        copies = await Driver(self._stores, self._clock).run(asking, timeout_s=_TIMEOUT_S)
         return copies.newest(lambda each: (each.number, each.decided, each.withdrawn))
 
     async def _write(self, fork: OpenFork) -> None:
@@ -103,17 +103,24 @@ class StoredFork:
             raise Unavailable("too few stores answer", hint="threefold store status")
 
 
-def _ask(stores: tuple[str, ...]) -> Procedure[dict[str, object]]:
-    """Read the note until two stores have answered, or the only one. Raises Unavailable (invariant 7)."""
+def _ask(stores: tuple[str, ...], decode: Callable[[bytes], OpenFork]) -> Procedure[BeaconCopies[OpenFork]]:
+    """Read the note until two stores have shown an intact copy or none. Raises Unavailable (invariant 7).
+
+    A damaged copy counts as an answer only when every store has answered, because no further copy can appear then.
+    """
+
+    def copies_in(answers: Answers) -> BeaconCopies[OpenFork]:
+        return decode_copies({stores[place]: answer for place, answer in answers.items()}, decode)
 
     def is_decided(answers: Answers) -> bool:
-        known = [each for each in answers.values() if isinstance(each, Unreadable) or not isinstance(each, Unknown)]
-        return len(known) >= min(QUORUM, len(stores))
+        copies = copies_in(answers)
+        definite = [each for each in answers.values() if isinstance(each, Unreadable) or not isinstance(each, Unknown)]
+        return len(copies.by_store) + copies.absent >= QUORUM or len(definite) == len(stores)
 
     for _ in range(_ATTEMPTS):
         answers: Answers = yield FanOut(tuple(Read(store, KEY) for store in stores), is_decided, GRACE_S)
         if is_decided(answers):
-            return {stores[place]: answer for place, answer in answers.items()}
+            return copies_in(answers)
         yield Pause(_RETRY_PAUSE_S)
     raise Unavailable("too few stores answer to tell whether the log has an open fork", hint="threefold store status")
 

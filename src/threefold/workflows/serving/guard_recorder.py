@@ -217,6 +217,7 @@ class GuardRecorder:
             log_event("the guard cannot read the stores", level="warning", reason=error.message)
         self._failure = error.message
         if self._has_heard_news:
+            self._has_heard_news = False
             self._tell(self._knowledge, self._ended)
         elif not self._unasked or self._clock.monotonic() - self._started_at > _FIRST_ANSWER_S:
             self._tell(None, self._ended)
