@@ -97,7 +97,8 @@ async def test_readers_ignore_strays(system, strays) -> None:
     assert (len(catalogue.summaries), catalogue.damaged, catalogue.notes) == (len(system.snapshots), (), ())
     marks = await read_marks(system.stores, KEYRING)
     assert (marks.unreadable, marks.silent) == ([], [])
-    assert (await list_declarations(system.stores, KEYRING)).active() == []
+    may_be_real = isinstance(await system.stores["S1"].read(PERIOD), Obstructed)  # one store suffices for a period
+    assert (await list_declarations(system.stores, KEYRING)).active() == [PERIOD] * may_be_real
     assert await StoredChain(system.stores, KEYRING, CLOCK).read() == ()
     assert await StoredDocuments(system.stores, KEYRING, CLOCK, "plans").names() == []
     assert await stored_sets(system.stores) == []
@@ -121,9 +122,22 @@ async def test_a_stray_end_does_not_end_a_declaration(system) -> None:
     assert (await list_declarations(system.stores, KEYRING)).active() == [PERIOD]
 
 
-async def test_a_stray_claim_of_the_files_is_not_the_newest_run() -> None:
+@pytest.mark.parametrize("answer", [Unknown("503"), Obstructed("permission denied")])
+async def test_a_period_on_one_store_counts_although_it_cannot_be_read(system, answer, monkeypatch) -> None:
+    async def fail(*_, **__):
+        return answer
+
+    system.stores["S1"].objects[PERIOD] = b"period"
+    monkeypatch.setattr(system.stores["S1"], "read", fail)
+    assert (await list_declarations(system.stores, KEYRING)).active() == [PERIOD]
+
+
+@pytest.mark.parametrize("is_one_lost", [False, True])
+async def test_a_stray_claim_of_the_files_is_not_the_newest_run(is_one_lost) -> None:
     stores = memory_set()
     await stores.claim(RUNS)
+    if is_one_lost:
+        del stores.stores["S3"]
     stores.stores["S1"].objects["files/runs/attachments/7fffffff"] = b"stray"
     assert await type(stores)(stores.stores, KEYRING, CLOCK, stores.name).newest(RUNS) == 1
 

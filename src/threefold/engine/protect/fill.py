@@ -148,6 +148,9 @@ async def fill_voter(
         if bundles := [key for key in done.damaged if object_keys.short_bundle_of(key)]:
             problem = "store cannot be filled: its only source has a damaged bundle"
             deps.report(problem, level="error", store=name, key=bundles[0], hint="bring back the third store")
+        if done.obstructed:
+            problem = "store cannot be filled: no source can read an object"
+            deps.report(problem, level="error", store=name, key=done.obstructed[0], hint="threefold check")
         return done
     left = deps.all_stores.get(deps.named.leaving)
     done = await fill_joined(deps.stores[name], sources, left, deps.keyring, codec, counts)

@@ -312,7 +312,9 @@ class Surveyor:
                     self.manifests[name] = await self._vault.manifest(name)
                 except NotFound:
                     pass  # deleted after it was listed
-                except (Damaged, Unavailable):
+                except Unavailable:
+                    unreadable.append(name)
+                except Damaged:
                     if not await is_stray(self._stores.values(), snapshot_key(name)):
                         unreadable.append(name)
 

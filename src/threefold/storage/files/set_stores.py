@@ -29,6 +29,7 @@ from threefold.storage.stores.confirm import KeyTaken, Stored
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.copies import OrderedCopies, are_arriving
 from threefold.storage.stores.downlink import CopyReads
+from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable, hangs, list_keys
 from threefold.storage.stores.strays import is_stray
@@ -251,9 +252,24 @@ class SetStores:
         numbers = {key: parsed.number for key in listed if (parsed := object_keys.parse(key))}
         count = len(set(numbers.values()))
         for key, number in numbers.items():
-            if number <= count or not await is_stray(self.stores.values(), key):
+            if number <= count or not await self._is_foreign(key):
                 return number
         return 0
+
+    async def _is_foreign(self, key: str) -> bool:
+        """Decide whether the stores that answer show a file under this key, but no object of any writer."""
+        answers = await answers_before_deadline(self.stores, lambda store: store.read(key), _STRAY_WAIT_S)
+        found = [each for each in answers.values() if isinstance(each, bytes | Unreadable)]
+        is_on_one = len(found) == 1 and any(isinstance(each, Gone) for each in answers.values())
+        return is_on_one and not (isinstance(found[0], bytes) and self._may_be_authentic(key, found[0]))
+
+    def _may_be_authentic(self, key: str, body: bytes) -> bool:
+        """Decide whether these bytes are a writer's object, perhaps under a newer master key."""
+        try:
+            objects.check_object(key, body, self.keyring)
+        except Damaged as damage:
+            return isinstance(damage, UnknownMasterKey)
+        return True
 
     async def chunks(self, wanted: Sequence[tuple[bytes, Place]]) -> list[bytes]:
         """Read chunks of one object with one request, and return their verified content.
@@ -348,15 +364,9 @@ class SetStores:
     def _without_stray(self, key: str, answers: Sequence[Stored | KeyTaken]) -> list[Stored | KeyTaken] | None:
         """Return the other answers if exactly one shows foreign bytes, and those are no object of any writer."""
         taken = [each for each in answers if isinstance(each, KeyTaken)]
-        if len(taken) != 1:
+        if len(taken) != 1 or self._may_be_authentic(key, taken[0].existing):
             return None
-        try:
-            objects.check_object(key, taken[0].existing, self.keyring)
-        except UnknownMasterKey:  # a writer with a newer master key
-            return None
-        except Damaged:
-            return [each for each in answers if isinstance(each, Stored)]
-        return None
+        return [each for each in answers if isinstance(each, Stored)]
 
     async def put(self, key: str, body: bytes, *, awaited: bool = True) -> bool:
         """Create an object on two stores, and return False if one of them has other bytes. Raises Unavailable."""

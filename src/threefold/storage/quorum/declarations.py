@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -10,14 +9,14 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from
-from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.notes import Doubt
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.degraded import Declaration
 from threefold.storage.quorum.period_keys import PERIODS
 from threefold.storage.stores.fan_out import TIMEOUT_S, answers_before_deadline
-from threefold.storage.stores.store import CreateResult, ObjectStore, list_keys
+from threefold.storage.stores.store import CreateResult, ObjectStore, Unreadable, list_keys
 from threefold.storage.stores.strays import is_stray
 
 _LIST_TIMEOUT_S: Final = 2.0
@@ -105,19 +104,27 @@ async def list_declarations(
     answers = sum(keys is not None for keys in listings.values())
     declared = Declared(stores, keyring, holders, complete=answers > len(stores) // 2)
     for key in [key for key, names in holders.items() if len(names) == 1 and answers > QUORUM]:
-        if not await _is_intact(declared, key, timeout_s) and await is_stray(stores.values(), key):
+        (holder,) = holders[key]
+        if await _is_no_declaration(stores[holder], key, keyring, timeout_s) and await is_stray(stores.values(), key):
             del holders[key]  # its name alone would begin or end a declaration
     return declared
 
 
-async def _is_intact(declared: Declared, key: str, timeout_s: float) -> bool:
-    """Find out whether a store returns an authentic copy of a declaration in time."""
+async def _is_no_declaration(store: ObjectStore, key: str, keyring: Keyring, timeout_s: float) -> bool:
+    """Find out whether the only copy of a key may be ignored.
+
+    One store is enough to declare unprotected work, so a beginning counts unless its bytes prove to be foreign. An end
+    takes a warning away, so one that the store cannot read does not count either.
+    """
+    answers = await answers_before_deadline({store.name: store}, lambda each: each.read(key), timeout_s)
+    body = answers.get(store.name)
+    if not isinstance(body, bytes):
+        return isinstance(body, Unreadable) and key.endswith(degraded.DRAINED)
     try:
-        async with asyncio.timeout(timeout_s):
-            await declared.read(key)
-    except (Unavailable, Damaged, TimeoutError):
-        return False
-    return True
+        degraded.decode(body, key, keyring)
+    except Damaged as damage:
+        return not isinstance(damage, UnknownMasterKey)
+    return False
 
 
 async def declare(

@@ -181,7 +181,7 @@ def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: K
     for key in lone:
         copies = Copies(partial(open_object, purpose=_PURPOSE, key=key, keyring=keyring))
         yield from _read(stores, key, copies, lambda: False, 0)
-        if not copies.bodies and len(copies.absent) >= QUORUM:
+        if copies.damaged and not copies.bodies and len(copies.absent) >= QUORUM:
             del listings[key]
     return set(listings)
 

@@ -100,10 +100,11 @@ class Vault:
         damaged: dict[str, Exception] = {}
         ids = sorted(key.rpartition("/")[2] for key in found_on)
         for snapshot, summary in zip(ids, await _map_concurrently(ids, self._summary), strict=True):
+            key = manifests.snapshot_key(snapshot)
             if isinstance(summary, Summary):
                 latest[original(snapshot)] = records.applied(summary)
-            elif await is_stray(self.stores.values(), manifests.snapshot_key(snapshot)):
-                del found_on[manifests.snapshot_key(snapshot)]
+            elif isinstance(summary, Damaged) and await is_stray(self.stores.values(), key):
+                del found_on[key]
             else:
                 damaged[snapshot] = summary
                 notes.append(f"snapshot {snapshot}: {summary.message}")
