@@ -190,7 +190,7 @@ def _fault_of_report(site: Site, state: SiteState, status: dict[str, Any]) -> st
     if is_protected(status):
         return "says that it is protected"
     if standing.get("state") not in _STANDINGS[state.role]:
-        return f"has the standing {standing}" if standing else f"has no standing: {status.get('message')}"
+        return f"has the standing {standing}" if standing else f"has no standing: {status.get('error')}"
     if state.has_old_settings:  # it may be unable to read the log, and so to count its own commits
         return "" if (standing["replaced_by"] or {}).get("host") else f"does not name the successor: {standing}"
     if only_here and standing["state"] == "replaced":

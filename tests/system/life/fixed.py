@@ -41,7 +41,7 @@ LIVES = {
     "owner-after-upgrade": "begin a released; upgrade a; copy_database a",
     "new-cluster": "begin a; move_by_dump a; lose_segments a; destroy a; recover b; protect b",
     "machine-changes": "begin a; break_alerts a; jump_clock a; fill_disk a",
-    "disaster-during-commits": "begin a; destroy a busy=rows lag=S1,S2 lose=S3; recover b; protect b",
+    "disaster-during-commits": "begin a; destroy a busy=rows lag=S2,S3 lose=S1; recover b; protect b",
     "disaster-during-uploads": """
         begin a; off a busy=files lag=S1,S2,S3; boot a; destroy a busy=files lag=S2 lose=S1 snapshot
         recover b; protect b; return_store S1; failover c busy=files
@@ -56,6 +56,18 @@ LIVES = {
     "old-keys": """
         begin a; off a; recover b; protect b; image b; rotate_keys b; boot a; roll_back b; take_over a
     """,
+    "old-machine-after-new-store": "begin a; off a; lose_store S3; recover b; protect b; replace_store S3; boot a",
+    "old-machine-after-new-key": "begin a; off a; recover b; protect b; change_master_key b; boot a; take_over a",
+    "store-set-back": "begin a; image_store S1; roll_back_store S1; off a; lose_store S2; boot a",
+    "stores-set-back-unseen": """
+        begin a; image_store S2; image_store S3; roll_back_store S2 unseen; roll_back_store S3; lose_store S1
+    """,
+    "unreadable-file": "begin a; litter_store S1 unreadable; off a; recover b; protect b; return_store S1",
+    "stray-files": """
+        begin a; litter_store S2 everywhere; litter_store S3 everywhere unreadable; prune a; off a; recover b; protect b
+        return_store S3; scrub b
+    """,
+    "clone-from-before-a-dump": "begin a sftp; clone b; move_by_dump a; boot b",
     "emergency-desk": """
         begin a; connect_desk a; clone b; boot b; recover c; rehearse c; cut a; off b; off c
         recover d; protect d; reconnect a; destroy d; off a; boot a; recover e; protect e

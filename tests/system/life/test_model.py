@@ -18,7 +18,6 @@ from tests.system.life.steps import CHANGES, Step, parse, written
 
 _VERBS = {*WEIGHTS, *CHANGES, "begin", "destroy", "idle", "protect", "rehearse"}
 _ONLY_IN_FIXED_LIVES = {"connect_desk"}
-_ONLY_IN_RANDOM_LIVES = {"image_store", "roll_back_store", "litter_store"}
 _FIRST = Content(frozenset({1}), {"old": "1"}, {"old": "1"})
 _PROMISED = Content(frozenset({1, 2}), {"offer": "2"}, {"offer": "2"})
 _UNPROTECTED = Content(frozenset({1, 2, 3}), {"offer": "3"}, {"offer": "3"})
@@ -40,7 +39,7 @@ def test_random_lives_are_repeatable_and_have_two_disasters_and_every_kind_of_st
 def test_the_fixed_lives_are_possible_and_have_every_kind_of_step() -> None:
     lives = [parse(text) for text in LIVES.values()]
     assert [possible(steps) for steps in lives] == lives
-    assert {step.verb for steps in lives for step in steps} == _VERBS - _ONLY_IN_RANDOM_LIVES | _ONLY_IN_FIXED_LIVES
+    assert {step.verb for steps in lives for step in steps} == _VERBS | _ONLY_IN_FIXED_LIVES
 
 
 def test_most_random_lives_have_the_recommended_stores_and_a_disaster_during_writes() -> None:
