@@ -24,6 +24,7 @@ _PREFIX = "t/shop/"
 _SYSTEM_FILES = "passwd shadow group ld.so.cache pam.d/sshd"
 _DISK_BYTES = 4 * 2**30  # a limit; the disk takes only the memory that it uses
 _LAST_ROOM_BYTES = 8 * 2**20
+_STRAY_BYTES = 2700  # like an entry of the log; a take-over skips objects as small as a seal
 _LARGE_OBJECT_BYTES = 1_234_567  # the storage server keeps such an object in a file of its own
 
 
@@ -174,7 +175,7 @@ class SshServer(Store):
 
     def leave_file(self, key: str, *, readable: bool) -> None:
         path = self.data / _PREFIX / key
-        path.write_text("left here by root\n")
+        path.write_bytes(b"x" * _STRAY_BYTES)
         path.chmod(0o644 if readable else 0o600)
 
     def close(self, *, keep_data: bool) -> None:
@@ -251,7 +252,7 @@ class Bucket(Store):
 
     def leave_file(self, key: str, *, readable: bool) -> None:
         """An object becomes unreadable by damage to its file on the server's disk."""
-        size = 20 if readable else _LARGE_OBJECT_BYTES
+        size = _STRAY_BYTES if readable else _LARGE_OBJECT_BYTES
         with self._client() as client:
             client.put_object(Bucket=_BUCKET, Key=_PREFIX + key, Body=b"x" * size)
         if not readable:
