@@ -167,7 +167,7 @@ class SshServer(Store):
     def objects(self) -> set[str]:
         root = self.data / _PREFIX
         files = (str(Path(folder, name).relative_to(root)) for folder, _, names in os.walk(root) for name in names)
-        return {each for each in files if not each.startswith(".")}
+        return {each for each in files if "/." not in f"/{each}"}  # the marker and unfinished writes are hidden files
 
     def delete(self, keys: Iterable[str]) -> None:
         for key in keys:
