@@ -33,7 +33,7 @@ def _options() -> argparse.Namespace:
     add("--steps", type=parse, action="append", help="play these, such as 'begin a; off a'; can be repeated")
     add("--life", nargs="+", default=[], choices=LIVES, metavar="NAME", help="play these lives of fixed.py")
     add("--faults", action="store_true", help="show that the lives catch each deliberate fault of faults.py")
-    add("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="lives at a time")
+    add("--jobs", type=int, default=4 * (os.cpu_count() or 1), help="lives at a time")
     add("--commit", default="", help="test the product of this commit instead of the working tree")
     add("--margin", type=float, default=25, help="the seconds beyond max_wait in which production must save")
     add("--go-on-after", nargs="+", default=[], metavar="CHECK", help="such a fault fails a life, but does not end it")
