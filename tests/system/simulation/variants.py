@@ -40,48 +40,48 @@ VARIANTS: dict[str, Variant] = {
     "does not compare the primary again": Variant(takeover.skips_the_second_comparison, "contended"),
     "deletes seals": Variant(claims.deletes_seals),
     "continues after a segment that is on one store": Variant(
-        takeover.continues_after_a_segment_on_one_store, "trimming", known_seed=108
+        takeover.continues_after_a_segment_on_one_store, "trimming", known_seed=94
     ),
     "writes the next segment before this one is on two stores": Variant(
-        appender.writes_segments_ahead, "hasty", seeds=500, known_seed=689
+        appender.writes_segments_ahead, "hasty", seeds=500, known_seed=815
     ),
-    "skips epoch numbers": Variant(claims.skips_epoch_numbers, "contended", known_seed=14),
+    "skips epoch numbers": Variant(claims.skips_epoch_numbers, "contended", known_seed=46),
     "deletes claims": Variant(claims.deletes_claims),
     "counts a store that lost its data": Variant(claims.counts_a_store_without_data, "forgetful", known_seed=9),
     "reuses an epoch after a restart": Variant(claims.reuses_an_epoch),
-    "reads the end of a lower epoch again": Variant(takeover.reads_a_lower_epoch_again, "contended", known_seed=39),
+    "reads the end of a lower epoch again": Variant(takeover.reads_a_lower_epoch_again, "contended", known_seed=21),
     "two timelines in one epoch": Variant(takeover.two_timelines_in_one_epoch, "contended"),
     "does not check the active site before slot 0": Variant(switching.skips_the_site_check, "switching", known_seed=46),
     "checks the active site before the claim instead of after it": Variant(
-        switching.checks_the_site_before_the_claim, "switching", seeds=400, known_seed=67
+        switching.checks_the_site_before_the_claim, "switching", seeds=400, known_seed=10
     ),
-    "promotes before fencing": Variant(switching.promotes_before_fencing, "switching", known_seed=69),
+    "promotes before fencing": Variant(switching.promotes_before_fencing, "switching", known_seed=11),
     "promotes an abandoned switch": Variant(
-        switching.promotes_an_abandoned_switch, "switching", seeds=500, known_seed=87
+        switching.promotes_an_abandoned_switch, "switching", seeds=500, known_seed=11
     ),
-    "bundles unsettled entries": Variant(appender.bundles_unsettled_entries, known_seed=599),
-    "adds WAL after the fence is decided": Variant(switching.adds_wal_after_the_decision, "switching", known_seed=10),
+    "bundles unsettled entries": Variant(appender.bundles_unsettled_entries, known_seed=712),
+    "adds WAL after the fence is decided": Variant(switching.adds_wal_after_the_decision, "switching", known_seed=25),
     "waits for an entry that is damaged on two stores": Variant(
-        appender.waits_for_damaged_entries, "spoiling", known_seed=6
+        appender.waits_for_damaged_entries, "spoiling", known_seed=1
     ),
     "ends the log at a damaged entry before all stores respond": Variant(
         takeover.ends_the_log_at_one_damaged_copy, "spoiling"
     ),
     "the new store votes before it is filled": Variant(store_replacement.votes_before_it_is_filled, "replacing"),
     "fills the new store before the old three are fenced": Variant(
-        store_replacement.fills_before_the_old_three_are_fenced, "replacing", known_seed=16
+        store_replacement.fills_before_the_old_three_are_fenced, "replacing", known_seed=3
     ),
     "defers entries that one remaining store lacks": Variant(
-        store_replacement.defers_entries_that_one_store_lacks, "replacing", known_seed=16
+        store_replacement.defers_entries_that_one_store_lacks, "replacing", known_seed=3
     ),
     "seals on two of the new three": Variant(
-        store_replacement.seals_on_two_of_the_new_three, "replacing", known_seed=17
+        store_replacement.seals_on_two_of_the_new_three, "replacing", known_seed=161
     ),
     "cancels a replacement with any two of the old three": Variant(
         store_replacement.cancels_with_two_of_the_old_three, "replacing", known_seed=47
     ),
     "takes over with old settings": Variant(
-        store_replacement.takes_over_with_old_settings, "replacing", seeds=400, known_seed=3
+        store_replacement.takes_over_with_old_settings, "replacing", seeds=400, known_seed=161
     ),
     "reads with old settings": Variant(store_replacement.reads_with_old_settings, "replacing"),
     "the guard ignores the fence": Variant(guard.ignores_the_fence, "guard", known_seed=3),
