@@ -31,6 +31,7 @@ from threefold.service.systemctl import systemctl
 from threefold.service.unit_folder import units_of
 from threefold.service.units import Service
 from threefold.setup.home import Home
+from threefold.storage.stores.connecting import policy
 from threefold.storage.stores.opening import await_room
 from threefold.supervisor import hand_over
 from threefold.supervisor.shutdown import servers, stop_up
@@ -63,14 +64,15 @@ def check_hand_over(folder: Path, plan: Installation) -> None:
         )
 
 
-async def await_firewalls(folder: Path) -> None:
-    """Wait until the firewalls of the SFTP stores leave room for a trial, and so have admitted the services."""
-    await await_room({store.name: store.url for store in Home.at(folder).settings.store if store.is_sftp})
+async def await_firewalls(folder: Path, role: policy.Role = policy.Role.COMMAND) -> None:
+    """Wait until the firewalls of the SFTP stores leave room for a process in that role; by default for a trial."""
+    await await_room({store.name: store.url for store in Home.at(folder).settings.store if store.is_sftp}, role)
 
 
 async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callable[[str], None]) -> list[str]:
     """Return when `up` has ended, with the units that were started. Raises ThreefoldError."""
     started = [*_units(plan, Role.GUARD), *(each.enabled_unit for each in plan.services if each.bridged)]
+    await await_firewalls(folder, policy.Role.HAND_OVER)
     note("starting the services beside `threefold up`")
     try:
         await _start(started, clock)

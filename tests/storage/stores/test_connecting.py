@@ -85,6 +85,29 @@ async def test_a_slow_name_server_is_awaited_if_the_remembered_address_is_dead(p
         assert line.getpeername()[0] == "127.0.0.3"
 
 
+async def test_a_login_that_outlasts_the_lookup_does_not_restore_the_old_address(port, name_server) -> None:
+    book, process = Ledger("store.test", port, _CLOCK), Dialer("store.test", port, _CLOCK)
+    assert await _reached(port) == "127.0.0.1"
+    name_server.addresses = ["127.0.0.3"]
+    name_server.answers.clear()
+    (await process.in_turn(Role.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)).close()
+    name_server.answers.set()
+    await until(lambda: book.read().address == "127.0.0.3", "the late answer")
+    process.record_login("key", Outcome.OK, "127.0.0.1")
+    assert book.read().address == "127.0.0.3"
+
+
+async def test_a_dead_name_server_lengthens_no_further_time_limit(port, name_server) -> None:
+    process = Dialer("store.test", port, _CLOCK)
+    name_server.error = socket.EAI_AGAIN
+    with pytest.raises(socket.gaierror):
+        await process.in_turn(Role.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)
+    name_server.answers.clear()
+    with pytest.raises(TimeoutError):
+        await process.in_turn(Role.URGENT, "key", 0.5, has_tried=False, on_decided=lambda: None)
+    assert CONNECTIONS.allowance_s() == 0
+
+
 async def test_the_certificate_is_checked_at_a_remembered_address(name_server, tmp_path) -> None:
     made = make_certificate(tmp_path / "tls")  # for localhost and 127.0.0.1
     ours, trusted = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cafile=made.authority)
@@ -155,17 +178,30 @@ async def test_another_user_shares_the_budget_but_can_neither_redirect_nor_block
         while True:
             now = _CLOCK.monotonic()
             streaks = {"": Streak(now, Outcome.SILENT, now - 99), "key": Streak(now, Outcome.LOGIN_REFUSED, now - 99)}
-            _write_as_other_user(History((Attempt(now, Outcome.SILENT),), streaks, now, "192.0.2.66", now))
+            _write_as_other_user(History((Attempt(now, Outcome.REJECTED),), streaks, now, "192.0.2.66", now))
             await asyncio.sleep(1)
 
     writing = asyncio.create_task(keep_writing())
     await asyncio.sleep(0.5)
     known = Ledger("store.test", 22, _CLOCK).read()
     assert (known.address, known.streaks) == ("", {})
+    assert isinstance(Dialer("store.test", 22, _CLOCK)._decide(Role.URGENT, "key", has_tried=True), Attempt)
     began = _CLOCK.monotonic()
-    await Dialer("store.test", 22, _CLOCK).await_room()
+    await Dialer("store.test", 22, _CLOCK).await_room(Role.COMMAND)
     assert 44 < _CLOCK.monotonic() - began < 47
     writing.cancel()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.usefixtures("virtual_time")
+async def test_the_success_of_another_user_ends_a_long_pause() -> None:
+    now = _CLOCK.monotonic()
+    _write_as_other_user(History(streaks={"key": Streak(now)}))
+    refused = History(streaks={"key": Streak(now - 60, Outcome.LOGIN_REFUSED, now - 160)})
+    Ledger("store.test", 22, _CLOCK).update(lambda _: refused)
+    process = Dialer("store.test", 22, _CLOCK)
+    process._held_since = now - 60
+    assert isinstance(process._decide(Role.URGENT, "key", has_tried=True), Attempt)
 
 
 @pytest.mark.parametrize("fault", ["cut", "other type", "future", "link", "pipe", "other owner"])

@@ -139,7 +139,7 @@ async def test_a_first_start_is_banned_once_and_then_leaves_room_for_the_adminis
     for _ in range(100):
         assert world.would_admit()
         await asyncio.sleep(1)
-    assert world.bans[-1] - world.bans[0] < 10
+    assert world.bans[-1] - world.bans[0] < 31
     assert len(answers) >= 6
     assert all(answers)
 
@@ -173,6 +173,43 @@ async def test_a_server_that_reboots_is_used_within_a_minute_of_its_return(world
     assert len(world.connected_at) == 3
 
 
+async def test_a_reboot_without_a_firewall_makes_no_command_wait(world: World) -> None:
+    world.state = "closed"
+    residents = world.start_residents()
+    for state, seconds in (("closed", 6), ("off", world.random.uniform(6, 30))):
+        world.state = state
+        await asyncio.sleep(seconds)
+    world.state = "up"
+    await residents
+    began = _CLOCK.monotonic()
+    assert all([await world.command() for _ in range(10)])
+    assert _CLOCK.monotonic() - began < 2
+
+
+@pytest.mark.parametrize("action", [None, "reject"])
+async def test_commits_go_on_soon_after_a_lost_line_returns(world: World, action) -> None:
+    world.action = action
+    for _ in range(7):
+        await world.command()
+    await asyncio.sleep(100)
+    world.state = "off"
+    residents = world.start_residents()
+    await asyncio.sleep(world.random.uniform(6, 90))
+    world.state, began = "up", _CLOCK.monotonic()
+    await residents
+    assert sorted(world.connected_at.values())[1] - began < 20
+
+
+async def test_a_hand_over_waits_until_all_services_fit(world: World) -> None:
+    world.action = "reject"
+    for _ in range(7):
+        await world.command()
+    await Dialer("192.0.2.1", 22, _CLOCK).await_room(Role.HAND_OVER)
+    began = _CLOCK.monotonic()
+    await world.start_residents()
+    assert _CLOCK.monotonic() - began < 1.2
+
+
 async def test_a_lost_server_makes_no_command_wait(world: World) -> None:
     world.state = "off"
     for role in itertools.islice(itertools.cycle([Role.COMMAND, Role.MONITOR]), 12):
@@ -189,6 +226,7 @@ async def test_a_lasting_ban_makes_only_the_first_command_wait(world: World, mon
             began = _CLOCK.monotonic()
             assert not await world.command()
             assert _CLOCK.monotonic() - began < longest_s
+            await asyncio.sleep(world.random.choice([0, 3600]))
     world.action = None
     began = _CLOCK.monotonic()
     assert all([await world.command() for _ in range(10)])

@@ -11,7 +11,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from math import ceil, inf
@@ -29,9 +29,10 @@ from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.transfer import Peer
 
 MAX_WAIT_S: Final = 300.0  # of a command for its turn
-_OTHER_USERS_S: Final = 45.0  # the files of users that are not trusted hold a process back for at most this long
+_OTHER_USERS_S: Final = 45.0  # the files of users that are not trusted hold a command back for at most this long
 _POLL_S: Final = 0.5
 _ANSWER_S: Final = 0.3  # a firewall's refusal arrives within this time
+_PROBE_S: Final = 0.95  # TCP repeats its first packet after a second
 _SILENT_S: Final = 3.0  # a cancelled attempt that has lasted this long has shown that the server is silent
 _TURN_VALID_S: Final = 2.0  # for the requests that have waited for a turn, until the login is under way
 _LOOKUP_VALID_S: Final = 10.0  # for the requests that have waited for a lookup
@@ -56,6 +57,7 @@ class Dialer:
         self._ledger = Ledger(host, port, clock)
         self._held_since: float | None = None
         self._late_lookups: set[asyncio.Task[list[str]]] = set()
+        self._looked_up: list[str] | None = None  # the result of the last lookup; empty if it has failed
 
     @asynccontextmanager
     async def pooled(self) -> AsyncIterator[socket.socket]:
@@ -97,7 +99,7 @@ class Dialer:
         while True:
             attempt = await self._await_turn(partial(self._take_turn, role, login, has_tried=has_tried), give_up_at)
             try:
-                return await self._make(attempt, seconds, on_decided)
+                return await self._make(attempt, role, seconds, on_decided, has_tried=has_tried)
             except (FirewallRefusal, TimeoutError):
                 port = self._ledger.read().port
                 if not port.is_banned:
@@ -111,11 +113,11 @@ class Dialer:
         self._ledger.update(lambda own: policy.with_login(own, self._ledger.read(), login, outcome, now()))
         self._remember(address)
 
-    async def await_room(self) -> None:
-        """Wait until a command could connect, without taking that turn. Urgent processes have had theirs by then."""
+    async def await_room(self, role: Role) -> None:
+        """Wait until a process could connect in this role, for two windows at most, without taking that turn."""
         with suppress(Held):
-            decide = partial(self._decide, Role.COMMAND, "", has_tried=False)
-            await self._await_turn(decide, self._clock.monotonic() + MAX_WAIT_S)
+            decide = partial(self._decide, role, "", has_tried=False)
+            await self._await_turn(decide, self._clock.monotonic() + 2 * policy.WINDOW_S)
 
     async def _await_turn(self, ask: Callable[[], Attempt | Hold], give_up_at: float) -> Attempt:
         """Ask until the answer is an attempt, if waiting is likely to help. Raises Held."""
@@ -139,7 +141,9 @@ class Dialer:
         trusted = self._ledger.read(with_others=False)
         now = self._clock.monotonic()
         held_since = trusted.port.at if trusted.port.is_failing else self._held_since or now
-        known = self._ledger.read() if now - held_since < _OTHER_USERS_S else trusted
+        known = self._ledger.read()
+        if role is Role.URGENT or now - held_since >= _OTHER_USERS_S:
+            known = policy.with_successes(trusted, known)
         hold = policy.hold(known, role, login, now, has_tried=has_tried)
         if role is not Role.SPARE:
             self._held_since = (self._held_since or now) if hold else None
@@ -161,9 +165,12 @@ class Dialer:
             self._ledger.update(take)
         return turn
 
-    async def _make(self, attempt: Attempt, seconds: float, on_decided: Callable[[], None]) -> socket.socket:
+    async def _make(
+        self, attempt: Attempt, role: Role, seconds: float, on_decided: Callable[[], None], *, has_tried: bool
+    ) -> socket.socket:
         """Make the attempt, and record its outcome. Raises OSError."""
         known = self._ledger.read()
+        is_probe = policy.is_probe(known.port, role, has_tried=has_tried)
         sent_at = inf
         loop = asyncio.get_running_loop()
         timers: list[asyncio.TimerHandle] = []
@@ -171,9 +178,10 @@ class Dialer:
         def on_sent() -> None:
             nonlocal sent_at
             sent_at = self._clock.monotonic()
-            if policy.may_be_dropped(known, sent_at):  # repeated packets prolong a ban, so no other wait extends this
-                limit.reschedule(loop.time() + seconds + 2 * CONNECTIONS.delay_s())
-            else:
+            may_be_dropped = policy.may_be_dropped(known, sent_at)
+            if may_be_dropped or is_probe:  # repeated packets prolong a ban, so no other wait extends this limit
+                limit.reschedule(loop.time() + (_PROBE_S if is_probe else seconds) + 2 * CONNECTIONS.delay_s())
+            if not may_be_dropped:
                 timers.append(loop.call_later(_ANSWER_S, on_decided))
 
         try:
@@ -214,7 +222,8 @@ class Dialer:
         self, lookup: asyncio.Task[list[str]], on_sent: Callable[[], None], *, first: str = "", without: str = ""
     ) -> socket.socket:
         """Connect to one of the host's addresses, once the name server has answered. Raises OSError."""
-        with CONNECTIONS.allowing_for(_LOOKUP_VALID_S):
+        has_failed = self._looked_up == []  # a dead name server must not lengthen the limits of the other stores
+        with nullcontext() if has_failed else CONNECTIONS.allowing_for(_LOOKUP_VALID_S):
             addresses = [each for each in await asyncio.shield(lookup) if each != without]
         if addresses:
             on_sent()
@@ -222,8 +231,10 @@ class Dialer:
 
     def _follow_lookup(self, remembered: str, lookup: asyncio.Task[list[str]]) -> None:
         """Replace a remembered address that the name no longer has, although the old server may still answer."""
-        if not lookup.cancelled() and not lookup.exception() and remembered and remembered not in lookup.result():
-            self._remember(lookup.result()[0])
+        if not lookup.cancelled():
+            self._looked_up = [] if lookup.exception() else lookup.result()
+            if self._looked_up and remembered and remembered not in self._looked_up:
+                self._remember(self._looked_up[0])
 
     def _record(self, outcome: Outcome | None, attempt: Attempt | None = None) -> None:
         """Record the outcome of a TCP connection, or None if no packet has left this machine."""
@@ -239,7 +250,9 @@ class Dialer:
         self._ledger.update(change)
 
     def _remember(self, address: str) -> None:
-        """Record the address to try first, or none."""
+        """Record the address to try first, or none. One that the name no longer has is not recorded."""
+        if address and self._looked_up and address not in self._looked_up:
+            return
         if is_name(self.host) and address != self._ledger.read(with_others=False).address:
             self._ledger.update(lambda own: replace(own, address=address, address_at=self._clock.monotonic()))
 

@@ -20,6 +20,9 @@ from typing import Final
 
 WINDOW_S: Final = 31.0  # ufw's 30 s, and a margin
 LIMIT_REMEMBERED_S: Final = 6 * 3600.0
+_GUESSED_LIMIT_S: Final = 900.0  # for a limit that only silence has shown
+_LOST_REMEMBERED_S: Final = 24 * 3600.0  # that a pause has not helped
+_PROBE_PAUSE_S: Final = 16.0  # single packets at this pace let a ban end, with room for three connections
 _KEPT_S: Final = 45.0  # a window, and the time that an attempt takes to fail
 _EAGER_S: Final = 15.0  # an outage is taken for a restart for this long, and the pauses are short
 _POOL_EAGER_S: Final = 25.0
@@ -36,6 +39,7 @@ class Role(Enum):
     COMMAND = "command"  # it waits for its turn, and makes one attempt even during a pause
     MONITOR = "monitor"  # a command that may run every few seconds, and so keeps the pauses
     SPARE = "spare"  # it has a connection, and a second one would help
+    HAND_OVER = "hand-over"  # it is about to start urgent processes, which need the whole budget
     POOL = "pool"  # HTTP, which needs many connections
 
     @property
@@ -45,7 +49,7 @@ class Role(Enum):
 
 
 # A process may connect while the window's attempts weigh less than its share. So urgent processes get each place first.
-_SHARES: Final = {Role.URGENT: 4, Role.COMMAND: 3, Role.MONITOR: 3, Role.SPARE: 2}
+_SHARES: Final = {Role.URGENT: 4, Role.COMMAND: 3, Role.MONITOR: 3, Role.SPARE: 2, Role.HAND_OVER: 1}
 
 
 class Outcome(StrEnum):
@@ -60,8 +64,8 @@ class Outcome(StrEnum):
     LOGIN_BROKEN = "login broken"  # the server has another host key, has no SFTP, or has ended the login
 
 
-# What an attempt may have cost at a firewall, if more than 1. Silence includes the packets that TCP repeats.
-_WEIGHTS: Final = {Outcome.CLOSED: 2, Outcome.REJECTED: 4, Outcome.SILENT: 4}
+# What an attempt may have cost at a firewall, if more than 1.
+_WEIGHTS: Final = {Outcome.CLOSED: 2, Outcome.REJECTED: 4, Outcome.SILENT: 2}
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +109,7 @@ class History:
 
     attempts: tuple[Attempt, ...] = ()
     streaks: Mapping[str, Streak] = field(default_factory=dict)  # by login, and one for the port
-    limited_at: float = -inf  # a pause has last ended a ban
+    limited_at: float = -inf  # a pause has last ended a ban; dated back if that is less certain
     address: str = ""  # the last one at which the server has proved its identity
     address_at: float = -inf
 
@@ -149,6 +153,10 @@ def hold(history: History, role: Role, login: str, now: float, *, has_tried: boo
 
     is_limit = port.is_banned or (history.is_limited(now) and not port.is_failing)
     insists = role is Role.COMMAND and not has_tried
+    if port.outcome is Outcome.SILENT and (is_limit or not insists):
+        until = max([port.at, *(each.at for each in history.attempts)]) + _PROBE_PAUSE_S
+        return Hold(until, port.outcome, is_limit) if until > now else None
+
     is_outage = port.is_failing and (history.is_limited(now) or port.duration_s >= _EAGER_S)
     until = _free_at(history.attempts, _SHARES[role]) if is_limit or (is_outage and not insists) else -inf
     if port.is_failing and has_tried:
@@ -157,10 +165,25 @@ def hold(history: History, role: Role, login: str, now: float, *, has_tried: boo
     return Hold(until, port.outcome, is_limit) if until > now else None
 
 
+def is_probe(port: Streak, role: Role, *, has_tried: bool) -> bool:
+    """Decide whether an attempt must end before TCP repeats its first packet, which would prolong an unseen ban.
+
+    On a very slow line no probe succeeds. So a command's first attempt is a full one, and so is one in two minutes.
+    """
+    if port.outcome is not Outcome.SILENT:
+        return False
+    insists = role is Role.COMMAND and not has_tried
+    return port.is_banned or not (insists or port.duration_s % 120 > 96)
+
+
 def _free_at(attempts: Iterable[Attempt], share: int) -> float:
     """Return from when the attempts of the last window weigh less than ``share``."""
     weight = 0
-    for attempt in sorted(attempts, key=attrgetter("at"), reverse=True):
+    newest_first = sorted(attempts, key=attrgetter("at"), reverse=True)
+    silent = [each for each in newest_first if each.outcome is Outcome.SILENT]
+    for attempt in newest_first:
+        if attempt in silent[1:]:  # the server has answered since, so its firewall has not counted these
+            continue
         weight += _WEIGHTS.get(attempt.outcome, 1)
         if weight >= share:
             return attempt.at + WINDOW_S
@@ -176,10 +199,11 @@ def _pause_s(streak: Streak) -> float:
 
 def may_be_dropped(history: History, now: float) -> bool:
     """Decide whether a firewall's limit would be the likely cause if the server were silent now."""
-    answered = [each for each in history.attempts if each.outcome in {Outcome.OK, Outcome.CLOSED}]
-    is_busy = sum(now - each.at < _KEPT_S for each in answered) >= _BUSY_ATTEMPTS
-    is_lost = history.port.outcome is Outcome.SILENT and not history.port.is_banned
-    return is_busy or (history.is_limited(now) and not is_lost)
+    port = history.port
+    if port.is_failing:  # a server that was closed before is shutting down
+        return port.is_banned
+    opened = sum(each.outcome is Outcome.OK and now - each.at < _KEPT_S for each in history.attempts)
+    return opened >= _BUSY_ATTEMPTS or history.is_limited(now)
 
 
 def with_attempt(own: History, attempt: Attempt | None, now: float, instead_of: Attempt | None = None) -> History:
@@ -192,11 +216,13 @@ def with_attempt(own: History, attempt: Attempt | None, now: float, instead_of: 
 def with_connection(own: History, known: History, outcome: Outcome, now: float) -> History:
     """Add the outcome of a TCP connection to a user's history. ``known`` is the machine's history before it."""
     before = known.port
-    if now - before.at > 4 * WINDOW_S:  # no process has tried since, so this is another outage
+    is_lost = before.banned_at > -inf and not before.is_banned
+    if now - before.at > (_LOST_REMEMBERED_S if is_lost else 4 * WINDOW_S):  # this is another outage
         before = Streak()
     streak = _continued(before, outcome, now)
     if outcome is Outcome.OK and before.is_banned:
-        own = replace(own, limited_at=now)
+        lasts_s = LIMIT_REMEMBERED_S if before.outcome is Outcome.REJECTED else _GUESSED_LIMIT_S
+        own = replace(own, limited_at=max(own.limited_at, now - (LIMIT_REMEMBERED_S - lasts_s)))
     elif outcome in {Outcome.REJECTED, Outcome.SILENT} and before.banned_at > -inf:
         streak = replace(streak, banned_at=before.banned_at)
     elif outcome is Outcome.REJECTED or (outcome is Outcome.SILENT and may_be_dropped(known, now)):
@@ -234,8 +260,15 @@ def merged(histories: Iterable[History]) -> History:
     return result
 
 
+def with_successes(trusted: History, known: History) -> History:
+    """Add to a history only what ends a pause: the newer successes of other users."""
+    return merged(
+        [trusted, History(streaks={name: each for name, each in known.streaks.items() if not each.is_failing})]
+    )
+
+
 def untrusted(history: History, now: float) -> History:
-    """Reduce another user's history to what can only end a pause, or make a process wait for its turn.
+    """Reduce another user's history to what can only end a pause, or make a command wait for its turn.
 
     That user can thus neither name an address, nor make a store appear to have failed.
     """
