@@ -112,7 +112,10 @@ def judge(world: World, site: Site, command: Command, moment: Moment, check: str
 
 
 def named_files(command: Command) -> frozenset[str]:
-    return frozenset(re.findall(r'"path": "([^"]+)"', command.output))
+    """Returns the files that a command has listed. A fail-over lists those that it adds only at the end of a note."""
+    in_notes = re.findall(r'rows may refer to them: ([^"]+)"', command.output)
+    in_fields = re.findall(r'"path": "([^"]+)"', command.output)
+    return frozenset(in_fields).union(*(each.split(", ") for each in in_notes))
 
 
 def inspect(world: World, moment: Moment, check: str, options: str = "") -> None:
