@@ -59,6 +59,7 @@ LIVES = {
     "old-machine-after-new-store": "begin a; off a; lose_store S3; recover b; protect b; replace_store S3; boot a",
     "old-machine-after-new-key": "begin a; off a; recover b; protect b; change_master_key b; boot a; take_over a",
     "store-set-back": "begin a; image_store S1; roll_back_store S1; off a; lose_store S2; boot a",
+    "store-set-back-after-prune": "begin a; image_store S2; pin a; roll_back_store S2; snapshot a; scrub a",
     "stores-set-back-unseen": """
         begin a; image_store S2; image_store S3; roll_back_store S2 unseen; roll_back_store S3; lose_store S1
     """,

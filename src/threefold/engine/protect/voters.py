@@ -16,6 +16,7 @@ from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.epoch import WAITING_S, Epoch, MembershipChangeError, NewEpochError
 from threefold.engine.protect.fill import fill_voter
 from threefold.engine.protect.fill_later import SecondLook
+from threefold.engine.protect.fill_pruned import remove_pruned
 from threefold.engine.protect.log_init import Log, admit, revoke
 from threefold.engine.protect.store_replacement import JoiningStore
 from threefold.kernel.errors import Damaged, Unavailable
@@ -336,6 +337,8 @@ class Voters:
         counts = self._epoch.counted_entries()
         self._filling = name
         try:
+            if name in self._set_back and (pruned := await remove_pruned(self._deps.stores[name], sources)):
+                self._deps.report("removed pruned snapshots from the store", store=name, keys=", ".join(pruned))
             codec = self._epoch.leadership.scope.codec.fork()
             postpones = self._second_looks[name].postpones if may_postpone else lambda *_: False
             pending = partial(self._appender.dispatcher.pending_keys, name)
