@@ -248,6 +248,15 @@ async def test_a_loss_and_a_second_cause_are_told_during_an_outage(office) -> No
     assert "Nobody can save" in office.text
 
 
+async def test_a_replaced_primary_is_offered_no_way_to_go_on(office) -> None:
+    office.node().cut(*NAMES)
+    await office.after(60)
+    office.sender()(guard_faults.unlimited("this primary was replaced", "keep the application off this database"))
+    assert await office.after(60) == ["protection worse"]
+    assert "keep the application off" in office.text
+    assert "guard --now" not in office.text
+
+
 async def test_two_writable_servers_are_one_message_that_hides_no_outage(office) -> None:
     leader = office.node()
     hosts = tuple(HostState(Host(name, ""), Role.WRITABLE) for name in ("one", "two"))

@@ -81,7 +81,9 @@ def of_outage(events: Sequence[Event], setup: Setup) -> Account:
     if disks:
         points.add("full-disk")
     if "stopped" in points:
-        steps += setup.way_out.splitlines()
+        # Only the guard knows whether this primary may go on: a replaced one must not.
+        way_out = next((each.remedy for each in findings if each.id == UNLIMITED and each.remedy), setup.way_out)
+        steps += way_out.splitlines()
     points |= {CAUSE + (each.origin or each.cause.id) for each in known if not _may_await_stores(each, known)}
     hint = "\n".join(dict.fromkeys(filter(None, steps)))
     return Account("; and ".join(dict.fromkeys(happened)), meaning, hint, frozenset(points))
