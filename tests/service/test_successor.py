@@ -1,6 +1,7 @@
 """The installation reports no protection, and ends no `up`, before it has waited for the services."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -33,6 +34,7 @@ async def test_a_server_that_stops_slowly_does_not_end_up_without_a_trial(monkey
     protect = SimpleNamespace(name="threefold-protect@crm", enabled_unit="protect", bridged=False, turns=0)
     monkeypatch.setattr(take_over, "servers", lambda _: [SimpleNamespace(name="protect")])
     monkeypatch.setattr(take_over, "systemctl", lambda *_: "")
+    monkeypatch.setattr(take_over, "await_firewalls", AsyncMock())
     monkeypatch.setattr(take_over, "stop_up", lambda *_: pytest.fail("up was ended"))
     with hold_up_lock(tmp_path, None), pytest.raises(ThreefoldError, match="`threefold up` keeps running"):
         await take_over.take_over(tmp_path, SimpleNamespace(services=[protect]), CLOCK, lambda _: None)

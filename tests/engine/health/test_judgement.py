@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +14,7 @@ from threefold.engine.health.commit_wait import PrimaryState, problems
 from threefold.engine.health.forecast import PrimaryOutlook, Slot
 from threefold.engine.health.judgement import Core, Setup, Surroundings, judge
 from threefold.engine.health.protection import Commits, LeaderSeen, Protection, StoreSeen
+from threefold.storage.room import Room
 from threefold.workflows.checks.store_room import room_finding
 
 LEADER = LeaderSeen("streaming", "", 1.0)
@@ -84,7 +84,7 @@ def test_the_primary_shows_a_wait_that_no_store_can_explain() -> None:
 
 @pytest.mark.parametrize(("full", "cause"), [(1, "does not report"), (3, "commits wait: 3 stores are full")])
 def test_full_stores_explain_a_silent_leader(full: int, cause: str) -> None:
-    faults = [room_finding(each.name, Mock(free=0)) for each in STORES[:full]]
+    faults = [room_finding(each.name, Room(free=0, used=0)) for each in STORES[:full]]
     core = Core(commits("ANY 1 (threefold)", SERVER), replace(LEADER, age_s=60), STORES)
     found = judge(core, Surroundings(faults=faults)).whole
     assert found.nobody_can_save

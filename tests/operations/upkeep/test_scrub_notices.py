@@ -44,7 +44,5 @@ async def test_a_notice_with_an_unknown_key_is_not_copied() -> None:
     forged = encode_announcement(Membership(1, ("S1", "S3"), "S2", "S4"), Keyring(bytes(range(1, 33))))
     system.stores["S3"].objects[key] = forged
     report = await scrub(system)
-    assert {(each.store, each.what, each.mended) for each in report.findings if each.store == "S3"} == {
-        ("S3", "damaged", False)
-    }
+    assert any(note.startswith(f"{key} on S3 is ignored") for note in report.notes)
     assert not any(key in system.stores[name].objects for name in ("S1", "S2"))
