@@ -117,7 +117,9 @@ async def test_a_leader_that_starts_later_notices_it(rented: Rented) -> None:
     await env.whole()
     protecting.kill()
     await rented.roll_back("S1")
-    await env.run("check").ended()
+    checking = env.run("check", "--json")
+    await checking.ended()
+    assert SET_BACK in checking.output
     assert isinstance(await rented.format_of("S1"), bytes), "`check` changes nothing in the log"
     protecting = await env.protect()
     assert protecting.output.index(SET_BACK) < protecting.output.index('"leading"')

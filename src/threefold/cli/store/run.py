@@ -213,7 +213,7 @@ def _trouble(store: StoreStatus, address: str | None) -> list[str]:
     """Say why a store could not be listed, where it is, and what to do."""
     reason = store.trouble if store.trouble.startswith(store.name) else f"{store.name}: {store.trouble}"
     cause = f" ({store.cause})" if store.cause else ""
-    hint = store.hint or "check its server, and the network to it"
+    hint = store.hint or "`threefold check` tests the store, and says what to repair"
     return [
         f"[red]{escape(reason + cause)}[/], so its counts are incomplete.",
         escape(f"  address: {address or 'unknown'}"),

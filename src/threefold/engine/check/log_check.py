@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -70,8 +70,11 @@ async def check_log(
         return LogCheck(
             Finding("log-spool", Severity.WARNING, cause, "-- shell: threefold protect", effect, subject=_NAME)
         )
+    rolled_back: dict[str, str] = {}
     try:
-        decision, caught_up = await _decide(stores, keyring, clock, primary, membership, gate, switch=switch)
+        decision, caught_up = await _decide(
+            stores, keyring, clock, primary, membership, gate, switch=switch, on_rollbacks=rolled_back.update
+        )
         lost = await invalidated(primary.dsn, primary.slot)
     except (BadInput, Refused, HeldBack, Barred) as error:
         return LogCheck(Finding("log-refused", Severity.CRITICAL, error.message, error.hint, subject=_NAME))
@@ -79,7 +82,7 @@ async def check_log(
         cause = "a store is being replaced: check the log again when that is finished"
         return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))
     except ThreefoldError as error:
-        return LogCheck(_of_failed_read(error))
+        return LogCheck(_of_rollbacks(rolled_back, error) if rolled_back else _of_failed_read(error))
     with suppress(ThreefoldError):
         judgement = await judge_primary(primary, stores, keyring, clock) if decision else None
         if judgement and judgement.standing.needs_person and not is_chosen(judgement.server, judgement.chain):
@@ -87,7 +90,8 @@ async def check_log(
             return LogCheck(
                 Finding("log-production", Severity.WARNING, cause, "-- shell: threefold status", subject=_NAME)
             )
-    return LogCheck(finding(decision, lost or ""), caught_up)
+    found = finding(decision, lost or "")
+    return LogCheck(_of_rollbacks(rolled_back) if rolled_back and not found.is_fault else found, caught_up)
 
 
 async def held_back(
@@ -108,6 +112,16 @@ async def held_back(
     except (ThreefoldError, MembershipChangedError) as error:
         return error if isinstance(error, HeldBack) else None
     return None
+
+
+def _of_rollbacks(rolled_back: Mapping[str, str], error: ThreefoldError | None = None) -> Finding:
+    """Describe the stores that were set back. With ``error``, the others did not suffice to read the log."""
+    cause = "; ".join(f"store {name} lacks data: {reason}" for name, reason in sorted(rolled_back.items()))
+    remedy = "a running Threefold fills the store by itself"
+    if error is not None:
+        cause += f"; {error.message}"
+        remedy = "bring back the other stores; a running Threefold then fills the store by itself"
+    return Finding("log-store-set-back", Severity.WARNING, cause, remedy, subject=_NAME)
 
 
 def _of_failed_read(error: ThreefoldError) -> Finding:
@@ -146,11 +160,12 @@ async def _decide(
     gate: FeatureGate,
     *,
     switch: int = 0,
+    on_rollbacks: Callable[[Mapping[str, str]], None] = lambda _: None,
 ) -> tuple[Continuation | NewPart | None, str]:
     """Compare the primary with the log as `threefold protect` would, without writing anything.
 
     Returns the decision, which is None without a log, and the value for `LogCheck.caught_up`. Raises Barred if a
-    catch-up has fenced this primary.
+    catch-up has fenced this primary. ``on_rollbacks`` receives the stores that were set back, each with the reason.
     """
     driver = Driver(stores, clock)
     async with await ReplicationLink.connect(primary.dsn, application_name="threefold check", clock=clock) as link:
@@ -158,6 +173,7 @@ async def _decide(
         if len(statuses.members) < QUORUM and not membership.generation and await is_uninitialised(stores, statuses):
             return None, ""
         log = await open_or_create_log(stores, keyring, clock, discard_event, None, membership)
+        on_rollbacks(log.rolled_back)
         codec = Codec(keyring, log.format.log)
         scope = Scope(
             log.members,

@@ -13,7 +13,7 @@ from contextlib import suppress
 from threefold.engine.health.beacon import LeaderStatus, read_leader
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.receipts import may_be_deleted, read_receipts, rollback_reason
 from threefold.storage.quorum.recovery_reader import read_extent
@@ -25,7 +25,7 @@ from threefold.storage.stores.store import ObjectStore
 async def read_voters(stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> StoreStatuses:
     """Return the status of each store, after those that vote have shown what they confirmed to the last leader.
 
-    No roll-back is found without a beacon that has receipts, or if the log cannot be read. The caller's own reads then
+    No roll-back is found without a beacon that has receipts, or if too few stores answer. The caller's own reads then
     report the cause.
     """
     driver = Driver(stores, clock)
@@ -44,9 +44,12 @@ async def read_voters(stores: Mapping[str, ObjectStore], keyring: Keyring, clock
     # The log is read after the receipts, so that it shows each trim that can explain a missing one.
     try:
         extent = await read_extent(stores, keyring, clock, hurried=True, keeps=Keep.HEADER)
+    except Damaged:  # a roll-back explains that only if the log depends on such a store, and another has kept its data
+        lost = {} if shown.has_quorum or not shown.intact else shown.lacking
     except ThreefoldError:
         return statuses
-    lost = {name: key for name, key in shown.lacking.items() if not may_be_deleted(key, leader.epoch, extent.found)}
+    else:
+        lost = {name: key for name, key in shown.lacking.items() if not may_be_deleted(key, leader.epoch, extent.found)}
     return with_rollbacks(statuses, {name: rollback_reason(key) for name, key in lost.items()})
 
 

@@ -57,10 +57,13 @@ def _may_be_large(request: Read) -> bool:
     return request.length is None and request.key.startswith(_LARGE_PREFIXES)
 
 
-def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence[str]) -> Unavailable:
+def _too_few(
+    timeout_s: float | None, errors: Mapping[str, str], empty: Sequence[str], answering: set[str]
+) -> Unavailable:
     """Return the error for a procedure that timed out, with the last error of each store.
 
-    ``empty`` names the stores without a ``format`` object, which answer but do not vote.
+    ``empty`` names the stores without a ``format`` object, which answer but do not vote. ``answering`` names the
+    stores that have answered the last step.
     """
     if len(empty) == QUORUM and not errors:
         return Unavailable(
@@ -69,6 +72,8 @@ def _too_few(timeout_s: float | None, errors: Mapping[str, str], empty: Sequence
         )
     known = dict.fromkeys(empty, "answers, but is empty") | dict(errors)
     reasons = "; ".join(f"{store}: {reason}" for store, reason in sorted(known.items()))
+    if answering and not reasons:
+        reasons = f"the answers of {' and '.join(sorted(answering))} did not suffice"
     return Unavailable(
         f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
         hint="two of the three stores are needed: see `threefold status`",
@@ -140,6 +145,7 @@ class Driver:
         errors: dict[str, str] = {}  # the last error of each store that has not answered since
         read: set[str] = set()
         empty: dict[str, bool] = {}  # by the last read of each store's format object
+        answering: set[str] = set()
         try:
             async with asyncio.timeout(timeout_s) as limit:
                 step = next(procedure)
@@ -155,8 +161,9 @@ class Driver:
                     copies = CopyReads(len(self._stores), partial(self._one_suffices, new_keys))
                     with closing(copies), paused_by_transfers(limit):
                         answers = await self._fan_out(step, errors, copies)
+                    answering = _answering(step, answers)
                     if heard is not None:
-                        heard |= _answering(step, answers)
+                        heard |= answering
                     if FORMAT in read:
                         empty |= _lacks_format(step, answers)
                     step = procedure.send(answers)
@@ -165,7 +172,7 @@ class Driver:
             result: T = done.value
             return result
         except TimeoutError:
-            raise _too_few(timeout_s, errors, sorted(store for store in empty if empty[store])) from None
+            raise _too_few(timeout_s, errors, sorted(store for store in empty if empty[store]), answering) from None
         finally:
             procedure.close()
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.engine.health.rollbacks import read_voters
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.notes import Doubt
 from threefold.kernel.output.words import together
 
@@ -21,7 +22,8 @@ async def without_rolled_back(
     A store that was set back is left out if the other two have kept their data. Otherwise it is read, and a recovery of
     the latest state says that commits may be missing. The store ``only``, which the user has chosen, is always read.
     """
-    statuses = None if only else await read_voters(parts.stores, parts.keyring, parts.clock)
+    can_compare = only is None and len(parts.stores) >= QUORUM
+    statuses = await read_voters(parts.stores, parts.keyring, parts.clock) if can_compare else None
     if statuses is None or not statuses.rolled_back:
         yield parts, []
         return

@@ -272,7 +272,7 @@ def _report_missing_copies(
 
 def _unknown(store: str, key: str, what: str) -> Finding:
     """Describe the problem that a store's copy of an object could not be checked."""
-    return bad_copy("unknown", store, key, what, "verify again when the store is back")
+    return bad_copy("unknown", store, key, what, "`threefold check` shows the cause; then verify again")
 
 
 def _lost(pack: str, what: str, snapshots: Sequence[str]) -> Finding:

@@ -38,7 +38,7 @@ _DAMAGED: Final = ("damaged", "damaged", "`threefold store scrub` replaces them 
 _UNKNOWN: Final = (
     "unknown",
     "unknown, because the store gives an error or no answer",
-    "verify again when the store is back",
+    "`threefold check` shows the cause; then verify again",
 )
 
 
