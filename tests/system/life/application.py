@@ -79,14 +79,14 @@ class Application:
         self.history = History(machine.name, [])
         self.commits: list[Commit] = []
 
-    def connect(self, database: str = "", user: str = SUPERUSER, host: str = "") -> psycopg.Connection[Any]:
+    def connect(self, database: str = "", user: str = SUPERUSER) -> psycopg.Connection[Any]:
         database = database or self.database
         login = {"user": user, "password": PASSWORD, "dbname": database, "options": "-c enable_seqscan=off"}
         reason = [""]
         for _ in Polls(f"database at {self.machine.name}", output=lambda: reason[0], every=0.5):
             try:
                 with self.machine.network():
-                    return psycopg.connect(host=host or self.machine.address, autocommit=True, **login)
+                    return psycopg.connect(host=self.machine.address, autocommit=True, **login)
             except psycopg.OperationalError as error:
                 reason[0] = str(error)
         raise Failed(reason[0])

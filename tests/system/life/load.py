@@ -60,8 +60,8 @@ def strike(world: World, site: Site, step: Step) -> None:
 
 def _until_power_fails(world: World, site: Site, step: Step) -> list[_Upload]:
     uploads: list[_Upload] = []
-    # Only over loopback does a client learn that its server has ended.
-    connections = [site.application.connect(host="127.0.0.1") for _ in range(_CLIENTS)]
+    site.machine.keep_address()
+    connections = [site.application.connect() for _ in range(_CLIENTS)]
     with ThreadPoolExecutor(_CLIENTS) as pool:
         clients = [pool.submit(_client, world, site, step, each, uploads) for each in connections]
         try:

@@ -139,6 +139,10 @@ class Machine:
         while self._commands:
             self._commands.pop().kill()
 
+    def keep_address(self) -> None:
+        """Lets the address outlast the line, so that a client on this machine learns that its server has ended."""
+        self._ip(f"address replace {self.address}/32 dev lo")
+
     def set_line(self, *, connected: bool) -> None:
         if self._switch is not None and self._power is not None:
             self._switch._ip(f"link set {self._line} {'up' if connected else 'down'}")
