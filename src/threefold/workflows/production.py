@@ -23,13 +23,16 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.production.judgement import SESSION, Judgement, find_successor, judge_primary, too_few_stores
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.server_marks import ServerMarks
-from threefold.engine.production.standing import Standing
+from threefold.engine.production.standing import Role, Standing
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
+from threefold.engine.protect.continuity import other_system
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.storage.quorum.recovery_reader import read_extent
+from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.workflows.deployment_reader import deployment_of
 from threefold.workflows.idle_leader import awake_leader
 
@@ -37,8 +40,13 @@ _TIMEOUT_S: Final = 15.0
 _SUCCESSOR_TIMEOUT_S: Final = 10.0
 
 
-def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Finding:
-    """Explain why a copy or a replaced primary is not protected, with this user's commands."""
+def standing_reason(
+    standing: Standing, leader: LeaderStatus | None, settings: Settings, *, is_other_system: bool = False
+) -> Finding:
+    """Explain why a copy or a replaced primary is not protected, with this user's commands.
+
+    ``is_other_system`` is that of the primary's `Judgement`: a take-over is then not enough.
+    """
     deployment = deployment_of(settings)
     if deployment.up_has_started:
         folder = quote(str(settings.folder))
@@ -46,7 +54,10 @@ def standing_reason(standing: Standing, leader: LeaderStatus | None, settings: S
         detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
-    hint = advice(standing, take_over=_take_over_command(settings), detach=detach)
+    if is_other_system:
+        hint = f"{advice(standing, take_over='', detach=detach)}\n{_way_back(standing, settings)}".lstrip()
+    else:
+        hint = advice(standing, take_over=_take_over_command(settings), detach=detach)
     return Finding("not-production", Severity.CRITICAL, explanation(standing, leader), hint)
 
 
@@ -62,6 +73,40 @@ def _take_over_command(settings: Settings) -> str:
     if deployment_of(settings).up_has_started:
         return f"threefold up {quote(str(settings.folder))} --take-over"
     return "run once: threefold protect --take-over"
+
+
+def _way_back(standing: Standing, settings: Settings) -> str:
+    """Say how a person gives up an upgrade, at a primary from before it. A copy refuses `threefold upgrade`."""
+    if standing.role is Role.COPY:
+        return "to undo the upgrade, recover a moment before it: threefold list"
+    return (
+        "to undo the upgrade and all changes since, stop the new PostgreSQL, then:\n"
+        "  threefold upgrade accept --back --no-wait\n"
+        f"  {_take_over_command(settings)}\n"
+        "  threefold upgrade accept --back\n"  # waits for the first snapshot, which needs the take-over
+        "  threefold upgrade finish"
+    )
+
+
+async def other_system_error(judgement: Judgement, settings: Settings) -> ThreefoldError | None:
+    """Return why no DRaaS server leads for the judged primary, if the log is that of another database system.
+
+    None means that the primary's system is the log's or is accepted, or that this is unknown.
+    """
+    if not judgement.is_other_system:
+        return None
+    system = judgement.server.system
+    with suppress(ThreefoldError):
+        async with open_parts(settings, verb="look") as parts:
+            log = await read_extent(parts.stores, parts.keyring, parts.clock, hurried=True)
+            notice = await read_notice(parts.stores, parts.keyring)
+        if system == log.system_identifier or notice.accepts(system, after_part=log.part):
+            return None
+        if system not in log.systems:
+            return other_system(log.system_identifier, system)
+        hint = _way_back(judgement.standing, settings)
+        return Refused("this database is from before an upgrade of PostgreSQL", hint=hint)
+    return None
 
 
 async def judge_despite(
@@ -101,12 +146,11 @@ async def naming_successor(settings: Settings, action: str) -> AsyncIterator[Non
     except (Refused, BadInput, Unavailable) as error:
         if (judgement := await judge_after_failure(error, settings)) is None:
             raise
-        raise _refusal(action, judgement.standing, None, settings) from None
+        raise _refusal(action, standing_reason(judgement.standing, None, settings)) from None
 
 
-def _refusal(action: str, standing: Standing, leader: LeaderStatus | None, settings: Settings) -> Refused:
+def _refusal(action: str, reason: Finding) -> Refused:
     """Build the error for an ``action`` that a copy or a replaced primary must not take."""
-    reason = standing_reason(standing, leader, settings)
     return Refused(f"cannot {action}: {reason.text}", hint=reason.remedy)
 
 
@@ -137,7 +181,8 @@ async def require_production(parts: Components, action: str) -> Judgement | None
     else:
         return None
     if standing.needs_person:
-        raise _refusal(action, standing, leader, parts.settings)
+        is_other_system = judgement is not None and judgement.is_other_system
+        raise _refusal(action, standing_reason(standing, leader, parts.settings, is_other_system=is_other_system))
     if judgement is not None and judgement.contested:
         raise Unavailable(
             f"cannot {action}: the DRaaS server's last report is about another server, or an earlier start of this one",

@@ -68,7 +68,10 @@ LIVES = {
         begin a; litter_store S2 everywhere; litter_store S3 everywhere unreadable; prune a; off a; recover b; protect b
         return_store S3; scrub b
     """,
-    "clone-from-before-a-dump": "begin a sftp; clone b; move_by_dump a; boot b",
+    "clone-from-before-a-dump": "begin a sftp; clone b; move_by_dump a; boot b; take_over b",
+    "old-site-from-before-a-dump": """
+        begin a sftp; off a; recover b; protect b; boot a; move_by_dump b; take_over a; destroy b; take_over a back
+    """,
     "emergency-desk": """
         begin a; connect_desk a; clone b; boot b; recover c; rehearse c; cut a; off b; off c
         recover d; protect d; reconnect a; destroy d; off a; boot a; recover e; protect e

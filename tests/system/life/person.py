@@ -347,15 +347,29 @@ class Person:
             raise up.failure()
 
     def take_over(self, site: Site) -> None:
-        """Makes a replaced site or a clone production on purpose."""
-        site.forbidden.clear()
-        site.informed = False
-        self._world.sites[self._before.production].protected = False
-        if self._before.sites[site.name].has_old_settings:
+        """Makes a replaced site or a clone production on purpose.
+
+        One from before a move by dump is refused. With ``back``, the person then types the commands of the hint.
+        """
+        before = self._before.sites[site.name]
+        if self._world.production is site:
+            site.forbidden.clear()
+            site.informed = False
+            self._world.sites[self._before.production].protected = False
+        if before.has_old_settings:
             self._update_and_restart(site)
         for booting in site.started[:1]:  # none at a site that has run since its set-up
             booting.prints("starting the")
-        _require_start(site.threefold(f"{_UP_AS_ADMIN} --take-over"))
+        up = site.threefold(f"{_UP_AS_ADMIN} --take-over")
+        if not before.is_before_move:
+            _require_start(up)
+        elif up.code() != _REFUSED or "before an upgrade" not in up.last("error")["error"]:
+            raise up.failure()
+        elif self._step.has("back"):
+            for words in re.findall(r"(?m)^ +threefold (.*)", up.last("error")["hint"]):
+                site.threefold(words).result()
+        else:
+            return
         checks.until_protected(site)
 
     def detach(self, site: Site) -> None:

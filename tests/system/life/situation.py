@@ -45,6 +45,7 @@ class SiteState:
     outdated: bool = False  # another site may have led since this one's recovery began
     has_old_settings: bool = False  # the stores, their access keys or the master key have changed without it
     image_has_old_settings: bool = False
+    is_before_move: bool = False  # production has moved to another database system since this one's moment
     closed_stores: set[str] = field(default_factory=set)  # its settings lack these, or have revoked keys for them
 
     @property
@@ -168,6 +169,7 @@ class Situation:
         is_decided = site.role not in {Role.CANDIDATE, Role.RIVAL}
         is_contested = is_production and bool(self.having(Role.RIVAL))
         can_replace = is_beside or is_contested
+        can_go_back = site.is_before_move and site.role is Role.REPLACED and self.sites[self.production].destroyed
         can_change = leads and not (self.released or self.troubles or self._paired or site.lacks_files)
         return {
             **dict.fromkeys(CHANGES, can_change),
@@ -190,10 +192,14 @@ class Situation:
             "boot": not site.running and self._can_boot(site),
             "image": leads and not (site.paired or site.lacks_files),
             "roll_back": leads and site.has_image and not (site.paired or self.released),
-            "protect": site.role is Role.CANDIDATE,
+            "protect": site.role is Role.CANDIDATE and not site.is_before_move,
             "rehearse": site.role is Role.CANDIDATE and self.healthy,
             "finish_files": leads and site.lacks_files,
-            "take_over": can_replace and site.online and not site.paired and not self.having(Role.CANDIDATE),
+            "take_over": can_replace
+            and (can_go_back or not step.has("back"))
+            and site.online
+            and not site.paired
+            and not self.having(Role.CANDIDATE),
             "detach": site.role is Role.COPY and site.online and not site.has_old_settings,
             "failback": site.paired and site.role is Role.REPLACED and self.healthy and self._production_is_paired,
             "upgrade": leads and self.released,
@@ -202,7 +208,7 @@ class Situation:
     def _can_boot(self, site: SiteState) -> bool:
         if site.role is not Role.CLONE:
             return True
-        can_lead = not (self.sites[self.production].running or site.has_old_settings)
+        can_lead = not (self.sites[self.production].running or site.has_old_settings or site.is_before_move)
         return self.healthy or (can_lead and not self.having(Role.RIVAL, Role.CANDIDATE))
 
     @property
@@ -286,6 +292,9 @@ class Situation:
                 site.role = Role.CANDIDATE
                 site.lacks_files = step.has("later")
                 site.outdated = False
+                site.is_before_move = self.has_moved and bool(step.value("to") or step.has("pin"))
+            case "take_over" if site.is_before_move and not step.has("back"):
+                pass  # it is refused
             case "protect" | "take_over":
                 self.disasters += step.verb == "protect"
                 self._make_production(step.subject)
@@ -310,6 +319,8 @@ class Situation:
                 former.destroyed = True
             case "move_by_dump":
                 self.has_moved = True
+                for each in self.having(*set(Role) - {Role.PRODUCTION, Role.UNFINISHED}):
+                    self.sites[each].is_before_move = True
             case "finish_files":
                 site.lacks_files = False
             case "connect_desk":
@@ -336,6 +347,7 @@ class Situation:
             elif site.role in {Role.CLONE, Role.COPY, Role.RIVAL}:
                 site.role = Role.STALE
         self.sites[name].role = Role.PRODUCTION
+        self.sites[name].is_before_move = False
         self.production = name
 
 

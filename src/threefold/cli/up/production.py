@@ -27,6 +27,7 @@ from threefold.workflows.production import (
     choose_as_production,
     decide_open_fork,
     judge_despite,
+    other_system_error,
     standing_reason,
     withdraw_choice,
 )
@@ -60,6 +61,7 @@ class ProductionCheck:
         self._has_warned = False
         self._is_late = False
         self._has_named_restart = False
+        self._has_named_system = False
         self._leader: LeaderStatus | None = None  # according to the last judgement
         self._chosen_by: Judgement | None = None  # the judgement at the time of a person's choice
 
@@ -81,7 +83,10 @@ class ProductionCheck:
     async def look(self) -> None:
         """Judge the primary once, and get a decision if it needs one. Raises Refused if that is against it."""
         judgement = None if self._is_decided else await self._judge()
-        if judgement is None or is_chosen(judgement.server, judgement.chain):
+        if judgement is None:
+            return
+        await self._check_system(judgement, refuses=self._take_over)
+        if is_chosen(judgement.server, judgement.chain):
             return
         if self._take_over:
             await self._choose(judgement)
@@ -113,6 +118,16 @@ class ProductionCheck:
             await self.look()
             if self._is_late and not self._has_named_restart:
                 self._name_restart()
+
+    async def _check_system(self, judgement: Judgement, *, refuses: bool) -> None:
+        """Refuse a take-over by another database system than the log's, or say once that `up` waits because of that."""
+        if not refuses and (self._has_named_system or not self._is_late):
+            return
+        if error := await other_system_error(judgement, self._home.settings):
+            if refuses:
+                raise Refused(f"cannot take over: {error.message}", hint=error.hint)
+            self._output.warn(escape(f"{error.message}\nhint: {error.hint}"))
+            self._has_named_system = True
 
     def _name_restart(self) -> None:
         """Warn if the leader has started before a change of [system]: with the old dsn, it never finds this primary."""
@@ -151,7 +166,8 @@ class ProductionCheck:
 
     async def _ask(self, judgement: Judgement) -> None:
         """Let the person decide about a copy or a replaced primary. Raises Refused unless it is to take over."""
-        reason = standing_reason(judgement.standing, judgement.leader, self._home.settings)
+        settings, is_other_system = self._home.settings, judgement.is_other_system
+        reason = standing_reason(judgement.standing, judgement.leader, settings, is_other_system=is_other_system)
         if self._stays:
             self._output.warn(escape(f"{reason.text}\n{reason.remedy}"))
             self._is_decided = self._has_warned = True
@@ -161,7 +177,9 @@ class ProductionCheck:
             rehearsal = "\nAs a rehearsal, it is complete: leave it." if judgement.is_rehearsal else ""
             self._output.warn(escape(f"{reason.text}.\n{_CONSEQUENCE}{rehearsal}"))
             if await answer_to(_QUESTION) == "take over":
-                await self._choose(await self._judge() or judgement)
+                judgement = await self._judge() or judgement
+                await self._check_system(judgement, refuses=True)
+                await self._choose(judgement)
                 return
         raise Refused(f"{reason.text}; production is unchanged", hint=hint)
 

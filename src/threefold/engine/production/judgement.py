@@ -54,6 +54,11 @@ class Judgement:
     obstacle: ThreefoldError | None = None
 
     @property
+    def is_other_system(self) -> bool:
+        """Return whether the leader's beacon is about another database system, as after a major upgrade."""
+        return self.leader is not None and self.leader.system_identifier not in {0, self.server.system}
+
+    @property
     def is_rehearsal(self) -> bool:
         """Return whether the server is a recovered copy that never was production."""
         was_production = any(each.server == self.server.id for each in self.chain)

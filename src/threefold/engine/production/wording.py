@@ -28,14 +28,16 @@ def explanation(standing: Standing, leader: LeaderStatus | None = None) -> str:
 
 
 def advice(standing: Standing, *, take_over: str, detach: str) -> str:
-    """Name the ways on for a replaced server or a copy, one in each line. ``detach`` is "" if that is impossible."""
+    """Name the ways on for a replaced server or a copy, one in each line. A command is "" if that is impossible."""
     if standing.role is Role.REPLACED:
         lines = ["let the application use the new production, and copy what exists only here"]
         lines.append(f"then, before you stop this PostgreSQL: {detach}" if detach else "then stop this PostgreSQL")
-        lines.append(f"or to go on with this database, without the successor's changes: {take_over}")
+        way_on = "or to go on with this database, without the successor's changes"
     else:
         lines = [f"to keep it as a copy, without Threefold: {detach}"] if detach else []
-        lines.append(f"to make it production, which stops the other server: {take_over}")
+        way_on = "to make it production, which stops the other server"
+    if take_over:
+        lines.append(f"{way_on}: {take_over}")
     return "\n".join(lines)
 
 

@@ -24,9 +24,8 @@ async def part_for_successor(
     acceptance, raises Unavailable during an upgrade, so that the DRaaS server waits, and Refused at any other time.
     """
     notice = await read_notice(stores, keyring)
-    successor = notice.successor
-    if successor is not None and (successor.after_part, successor.system_identifier) == (part, primary):
-        return NewPart(successor.reason, lacks=False, successor=primary)
+    if notice.successor and notice.accepts(primary, after_part=part):
+        return NewPart(notice.successor.reason, lacks=False, successor=primary)
     if notice.in_progress:
         raise Unavailable(
             f"the primary is database system {primary}, which is not accepted yet", hint="threefold upgrade accept"

@@ -71,6 +71,11 @@ class UpgradeNotice:
         """Return the words with which messages say that an upgrade is in progress."""
         return f"an upgrade {f'to PostgreSQL {self.to_major}' if self.to_major else 'of PostgreSQL'} is in progress"
 
+    def accepts(self, system: int, *, after_part: int) -> bool:
+        """Decide whether this database system was accepted to follow this part of the log."""
+        successor = self.successor
+        return successor is not None and (successor.after_part, successor.system_identifier) == (after_part, system)
+
     def ends(self, part: int) -> bool:
         """Decide whether another database system was accepted to follow this part of the log, or a later part."""
         return self.successor is not None and self.successor.after_part >= part

@@ -44,7 +44,11 @@ _SUCCESSOR_INTERVAL_S: Final = 10.0
 def publish_standing(judgement: Judgement, settings: Settings, feed: LeaderFeed, active: ActiveSite | None) -> None:
     """Pass the primary's standing on to the monitoring, and keep it in the guard's folder."""
     standing, active = judgement.standing, active or ActiveSite("", None)
-    feed.not_production = standing_reason(standing, judgement.leader, settings) if standing.needs_person else None
+    feed.not_production = (
+        standing_reason(standing, judgement.leader, settings, is_other_system=judgement.is_other_system)
+        if standing.needs_person
+        else None
+    )
     role = standing.role if standing.needs_person else None
     with suppress(OSError):  # the primary has the mark that counts
         guard_files(settings).keep_role(role, active.site, active.switch, SystemClock().new_id())

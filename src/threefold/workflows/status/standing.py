@@ -41,7 +41,8 @@ async def read_standing(
         return await read_despite(error, parts, dsn)
     standing = judgement.standing
     if standing.needs_person:
-        return StandingSeen(standing, (standing_reason(standing, judgement.leader, parts.settings),))
+        reason = standing_reason(standing, judgement.leader, parts.settings, is_other_system=judgement.is_other_system)
+        return StandingSeen(standing, (reason,))
     return StandingSeen(None if judgement.contested and standing.role is Role.PRODUCTION else standing)
 
 
