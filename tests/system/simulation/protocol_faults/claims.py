@@ -21,8 +21,8 @@ def deletes_seals() -> Any:
     """Trims a finished epoch completely, with the seals after its last slot."""
 
     def make(trim_epoch: Any) -> Any:
-        def trim_everything(store: str, epoch: int, first: int, below: int) -> Any:
-            return trim_epoch(store, epoch, first, below + 100)
+        def trim_everything(store: str, epoch: int, first: int, below: int, receipt: str) -> Any:
+            return trim_epoch(store, epoch, first, below + 100, receipt)
 
         return trim_everything
 
