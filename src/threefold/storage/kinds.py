@@ -60,7 +60,7 @@ _TYPES: Final = {
     "08x": "[0-9a-f]{8}",
     "010x": "[0-9a-f]{10}",
     "012x": "[0-9a-f]{12}",
-    "dated": r"\d{8}T\d{6}Z-\w+",
+    "dated": r"\d{8}T\d{6}Z-\w+(-r)?",  # "-r" ends the id of a pack that a prune has rewritten
     "revised": r"\d{8}T\d{6}Z-\w+(\.\d+-\w+)?",
     "ending": r"\w+(\.drained)?",
     "dashed": "[a-z0-9-]+",

@@ -19,6 +19,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.sparse import Thresholds, plan_repack
+from threefold.storage.kinds import unknown_keys
 from threefold.storage.stores.store import CreateResult, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.delete_intents import Mark, encode
@@ -43,6 +44,7 @@ async def test_sparse_packs_are_rewritten_and_deleted_with_their_manifests() -> 
     assert first is not None
     assert (preview.repack.packs, preview.repack.won_bytes) == (first.repack.packs, first.repack.won_bytes)
     assert len(first.repack.packs) == 2
+    assert unknown_keys(system.here.stores["S1"].objects) == [], "a listing would omit them"
     assert first.repack.revised.keys() == set(first.repack.snapshots)
     old = {*map(packs.pack_key, first.repack.packs), *map(snapshot_key, first.repack.snapshots)}
     assert old <= set(first.marked)
