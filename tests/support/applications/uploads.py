@@ -11,7 +11,7 @@ import httpx
 
 from tests.support.applications.application import Application
 from tests.support.postgres.cluster import Cluster
-from tests.support.waiting import until
+from tests.support.waiting import delay, until
 
 _CLIENTS = 4
 _NAMES = ("contract-{}.pdf", "Angebot für Müller {}.txt", "见积 {}.bin")
@@ -45,15 +45,16 @@ class Uploads:
                 await self._upload(http)
 
     @asynccontextmanager
-    async def load(self) -> AsyncIterator[None]:
-        """Several clients upload without a pause. The block ends by killing the application, which ends them."""
+    async def load(self, clients: int = _CLIENTS, pause_s: float = 0.0) -> AsyncIterator[None]:
+        """Several clients upload side by side. The block ends by killing the application, which ends them."""
 
         async def client() -> None:
             async with self._application.client() as http:
                 while True:
                     await self._upload(http)
+                    await delay(pause_s)
 
-        self._clients = [asyncio.create_task(client()) for _ in range(_CLIENTS)]
+        self._clients = [asyncio.create_task(client()) for _ in range(clients)]
         try:
             yield
         finally:

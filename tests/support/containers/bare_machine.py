@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from tests.support.containers.images import bare_machine_image
+from tests.support.containers.images import bare_machine_image, ssh_machine_image
 from tests.support.containers.ledger import PASSWORD, TABLE, Ledger
 from tests.support.containers.machine import USER, Debian
 from tests.support.containers.network import Network, address_of
@@ -33,7 +33,8 @@ class BareMachine(Debian):
         mounts = [f"--volume={packages()}:/packages:ro", f"--volume={self.files}:/srv/uploads"]
         # With SYS_PTRACE, root sees the programs of other users' processes, as on a real machine.
         super().__init__(net, "", role, image or bare_machine_image(), "--cap-add=SYS_PTRACE", *mounts, *options)
-        assert self.root("find /usr/bin -name 'python*'") == ""
+        if not image or image == ssh_machine_image():  # other images have software that needs Python
+            assert self.root("find /usr/bin -name 'python*'") == ""
         self.user("ln -s /packages/dist /packages/dist/threefold* .")
         self.answers = {**key_answers(), "[Pp]assword": "of-the-application", r"database's site\?": "n"}
         self.answers |= {r"(?i)\[y/n\]": "y", r"\]": ""}

@@ -8,6 +8,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +42,14 @@ class Network:
     def __init__(self, folder: Path) -> None:
         self.folder, self.name = folder, f"tf{secrets.token_hex(4)}"
         self.default = f"{self.name}_default"  # as Compose names it
+        self._lasting_addresses = 0
+
+    def lasting_address(self) -> list[str]:
+        """Return the options with which a container keeps its addresses over a restart, as a server does."""
+        subnet = json.loads(podman("network", "inspect", self.default))[0]["subnets"][0]["subnet"]
+        self._lasting_addresses += 1
+        number = self._lasting_addresses
+        return [f"--ip={ip_network(subnet)[-1 - number]}", f"--mac-address=02:00:00:00:00:{number:02x}"]
 
     def containers(self) -> list[str]:
         return podman("ps", "--all", "--format={{.Names}}", f"--filter=name=^{self.name}").split()

@@ -101,7 +101,7 @@ class Company:
             r"Use it\?|Do you want to continue": "y",
         }
         self.server = self.machine("server")
-        self.rented = {name: self._rented_server(name) for name in ("one", "two")}
+        self.rented = {name: self.rented_server(name) for name in ("one", "two")}
 
         unpacked = [f"--volume={packages()}/unpacked:/unpacked:ro", "--env=PATH=/unpacked/bin:/usr/bin"]
         bucket = Stores(net, "crm", ssh_machine_image(), *unpacked)
@@ -117,12 +117,19 @@ class Company:
 
     def machine(self, name: str, *options: str) -> BareMachine:
         """Boot a Debian whose administrator answers the questions as the tutorial does."""
-        made = BareMachine(self._net, name, ssh_machine_image(), f"--hostname={name}", *options)
+        return self._boot(name, ssh_machine_image(), *options)
+
+    def rented_server(self, name: str) -> BareMachine:
+        """Boot the server ``name``.example.com."""
+        return self._boot_rented(name, ssh_machine_image())
+
+    def _boot(self, name: str, image: str, *options: str) -> BareMachine:
+        made = BareMachine(self._net, name, image, f"--hostname={name}", *options)
         made.answers = self.answers
         return made
 
-    def _rented_server(self, name: str) -> BareMachine:
-        made = self.machine(name, f"--network-alias={name}.example.com")
+    def _boot_rented(self, name: str, image: str, *options: str) -> BareMachine:
+        made = self._boot(name, image, f"--network-alias={name}.example.com", *options)
         made.root("rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh")  # the image's keys are not its own
         return made
 

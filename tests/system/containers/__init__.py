@@ -12,6 +12,8 @@
   the recovery sheet as it is printed, a reboot, every confirmed file and row, `pg_amcheck`, and the protection.
 - The tutorial's five pages, typed on a terminal, with the Debian package and two OpenSSH servers: each command and its
   output, the alerts on the phone, and the recovery after the loss of the server and a store.
+- Redmine under load, on a bucket and two OpenSSH servers behind ufw's limit: a store reboots, the site and a store are
+  lost, the store is replaced, the old machine boots, and the new site is lost too. Every confirmed attachment returns.
 - docs/howto/docker-compose.md, with stand-ins for the official images: an Alpine database and its volume of files are
   protected, drilled, lost with a store, and recovered. Then the database changes to Debian's image.
 - An upgrade: release 0.3.0 is installed with pip, and its services move to the Debian package during commits and
