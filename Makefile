@@ -66,7 +66,7 @@ test-plan: $(STAMP)  ## show what CI runs for this commit, and how long that tak
 	@$(BIN)/python -m tools.suite plan
 
 test-slow: patroni  ## run the slow tests of an area: PYTEST=tests/engine/guard; all of them take hours
-	@$(TESTS) --dist worksteal -m "slow and not (scenarios or podman or soak)" $(PYTEST)
+	@$(TESTS) $(BY_FILE) --split-long-files -m "slow and not (scenarios or podman or soak)" $(PYTEST)
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
 	@$(TESTS) --dist loadgroup -m "scenarios and not soak" tests/system/scenarios $(PYTEST)

@@ -18,7 +18,8 @@ from hypothesis.internal.conjecture import providers
 from tests.support import certificates, conda, forked, key_derivation, page_caches, shared_memory
 
 pytest_plugins = [
-    f"tests.support.{name}" for name in ("selection", "quickest", "ci_rules", "time_limit", "virtual_time")
+    f"tests.support.{name}"
+    for name in ("selection", "quickest", "whole_files", "ci_rules", "time_limit", "virtual_time")
 ]
 
 _IN_MEMORY = "/dev/shm"

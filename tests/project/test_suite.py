@@ -185,9 +185,13 @@ def test_each_worker_begins_with_one_of_the_longest_tests(count: int) -> None:
     long, short = [slow(f"z.py::{s}", s) for s in (700, 800, 900)], [slow(f"a.py::{n}", 5) for n in range(count)]
     pending = batches([*short, *long])[SLOW]
     assert [case for case in pending if case in short] == short
-    for remaining in range(SLOW.workers, 0, -1):  # as xdist's `worksteal` deals them out
-        assert pending[0] in long
-        pending = pending[len(pending) // remaining :]
+    assert set(pending[: SLOW.workers]) == set(long)
+
+
+def test_a_short_file_keeps_its_order_although_a_later_test_is_longer() -> None:
+    cases = [slow("a.py::first", 5), slow("a.py::second", 100), slow("b.py::only", 50)]
+    for at in range(len(cases)):
+        assert batches(ci._rotated(cases, at))[SLOW] == cases
 
 
 def test_make_test_keeps_the_whole_files_with_the_quickest_tests_and_the_new_ones() -> None:

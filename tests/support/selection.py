@@ -40,7 +40,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
     """Ends the servers that a file's tests share, if the worker goes on with an earlier test of that file.
 
-    Workers take slow tests from each other in any order, and the last test of a file may damage its servers.
+    The tests of a long file reach a worker in any order, and the last test of a file may damage its servers.
     """
     goes_back = nextitem is not None and nextitem.path == item.path and nextitem.location[1] < item.location[1]
     if goes_back and item.get_closest_marker("slow"):

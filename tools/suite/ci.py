@@ -13,7 +13,17 @@ from textwrap import fill
 
 from tools.suite import checkout
 from tools.suite.history import NAMING, PUSH_S, Commit, assumed_base, by_relevance, turn_of
-from tools.suite.parts import IMAGES_S, Case, fitting, folder_of, needs_images, seconds_of, slowness
+from tools.suite.parts import (
+    IMAGES_S,
+    WHOLE_FILE_S,
+    Case,
+    file_of,
+    fitting,
+    folder_of,
+    needs_images,
+    seconds_of,
+    slowness,
+)
 from tools.suite.runs import Suite, run
 
 SETUP_S = 5 * 60  # the environments, the packages, lint, the manual and collecting the tests
@@ -37,10 +47,22 @@ def make_plan(
     """Plans the run of the last commit. ``base`` is the commit of the previous run, if that is known."""
     turn = turn_of(commits)
     others = [case for number, part in enumerate(parts) if number not in {0, turn.part} for case in part]
-    # Each commit begins at another test, so that a slow machine does not always leave out the same ones.
-    start = commits[-1].time % max(1, len(parts[turn.part]))
-    tests = [*parts[turn.part][start:], *parts[turn.part][:start]]
+    tests = _rotated(parts[turn.part], commits[-1].time)
     return Plan(parts[0], by_relevance(others, changed_lines), turn.part, tests, _notes(commits, base))
+
+
+def _rotated(cases: Sequence[Case], number: int) -> list[Case]:
+    """Begins at another test for each number, so that a slow machine does not always leave out the same ones.
+
+    A file that one worker runs keeps its order.
+    """
+    if not cases:
+        return []
+    start = number % len(cases)
+    same_file = [place for place, case in enumerate(cases) if file_of(case.name) == file_of(cases[start].name)]
+    if cases[start].kind.by_file or sum(cases[place].seconds for place in same_file) <= WHOLE_FILE_S:
+        start = same_file[0]
+    return [*cases[start:], *cases[:start]]
 
 
 def _notes(commits: Sequence[Commit], base: Commit | None) -> list[str]:

@@ -10,7 +10,6 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import islice
 from statistics import fmean
 from typing import NamedTuple
 
@@ -19,6 +18,7 @@ Marks = Mapping[str, Collection[str]]
 
 QUICKEST_S = 3 * 60  # `make test` has five minutes; the rest is for collecting, and for a slower machine
 IMAGES_S = 8 * 60  # building the images on a new machine, which no test's duration includes
+WHOLE_FILE_S = 5 * 60  # one worker runs all slow tests of a file that takes at most this long
 _BATCH_S = 45  # starting pytest's workers, and waiting for the last one
 _UNRECORDED_S = 30.0  # assumed for a new test in a folder without a similar one
 _LONG_S = 90  # a test that must start early, or its worker ends long after the others
@@ -131,34 +131,25 @@ def batches(cases: Iterable[Case]) -> dict[Kind, list[Case]]:
     groups: dict[Kind, list[Case]] = {kind: [] for kind in (QUICK, SLOW, SCENARIOS, CONTAINERS)}
     for case in cases:
         groups[case.kind].append(case)
-    return {
-        kind: _longest_files_first(group) if kind.by_file else _long_tests_first(group, kind.workers)
-        for kind, group in groups.items()
-        if group
-    }
+    return {kind: _longest_first(group, kind) for kind, group in groups.items() if group}
 
 
-def _longest_files_first(cases: Sequence[Case]) -> list[Case]:
-    seconds: dict[str, float] = defaultdict(float)
-    for case in cases:
-        seconds[file_of(case.name)] += case.seconds
-    return sorted(cases, key=lambda case: (-seconds[file_of(case.name)], file_of(case.name)))
+def _longest_first(cases: Sequence[Case], kind: Kind) -> list[Case]:
+    """Puts the files that take longest first, and keeps the order within each.
 
-
-def _long_tests_first(cases: Sequence[Case], workers: int) -> list[Case]:
-    """Orders tests so that each worker begins with long ones. The others keep their neighbours, which share servers.
-
-    xdist's `worksteal` gives each worker a consecutive share of the list. An idle worker takes from the end of a share.
+    In a file that the workers divide, a long test goes ahead by itself, or its worker would end long after the others.
     """
-    sizes = [(len(cases) + worker) // workers for worker in range(workers)]
-    shares: list[list[Case]] = [[] for _ in sizes]
-    for case in sorted((case for case in cases if case.seconds >= _LONG_S), key=lambda case: -case.seconds):
-        with_room = [share for share, size in zip(shares, sizes, strict=True) if len(share) < size]
-        min(with_room, key=lambda share: sum(each.seconds for each in share)).append(case)
-    short = (case for case in cases if case.seconds < _LONG_S)
-    for share, size in zip(shares, sizes, strict=True):
-        share.extend(islice(short, size - len(share)))
-    return [case for share in shares for case in share]
+    file_s: dict[str, float] = defaultdict(float)
+    for case in cases:
+        file_s[file_of(case.name)] += case.seconds
+
+    def place_of(case: Case) -> tuple[float, str]:
+        file = file_of(case.name)
+        if kind.by_file or file_s[file] <= WHOLE_FILE_S:
+            return -file_s[file], file
+        return -max(case.seconds, _LONG_S), file  # the short ones stay together, because they share servers
+
+    return sorted(cases, key=place_of)
 
 
 def needs_images(cases: Iterable[Case]) -> bool:
