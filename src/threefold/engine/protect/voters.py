@@ -331,7 +331,7 @@ class Voters:
         working = {other: queue for other, queue in others.items() if not queue.failures}
         sources = [self._deps.stores[other] for other in working]
         # A store that was skipped may hold objects that the others lack. If it is lost, waiting for it would stop the
-        # protection for good. So a store that was only set back does with one source that has the whole log.
+        # protection. So one source that has the whole log is enough for a store that was only set back.
         has_whole_log = any(not self._is_known_to_lack(other, queue) for other, queue in working.items())
         has_all_sources = len(working) == len(others) or (name in self._set_back and has_whole_log)
         counts = self._epoch.counted_entries()
