@@ -5,8 +5,10 @@ import pytest
 from tests.support.sites.catch_up import add_replica, catch_up, follow_all, promote
 from tests.support.sites.protect_process import Site, site
 from threefold.assembly.bootstrap.components import primary_of
+from threefold.engine.check import log_check
 from threefold.engine.check.log_check import LogCheck, _of_failed_read, check_log
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
+from threefold.kernel.output.finding import Severity
 
 
 async def _check(here: Site, switch: int = 0) -> LogCheck:
@@ -41,3 +43,14 @@ async def test_a_catch_up_is_seen_until_a_promotion_without_one() -> None:
 def test_only_damage_counts_as_a_lost_log() -> None:
     errors = (Damaged("bad bytes"), UnknownMasterKey("0123abcd"), Unavailable("no answer"))
     assert [_of_failed_read(each).id for each in errors] == ["data-lost/log", "log-unchecked", "log-unchecked"]
+
+
+async def test_a_store_that_was_set_back_does_not_hide_a_lost_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def damaged(*_: object, on_rollbacks, **__: object) -> None:
+        on_rollbacks({"S1": "it was set back"})
+        raise Damaged("slot 7 is damaged on S2 and S3")
+
+    monkeypatch.setattr(log_check, "_decide", damaged)
+    found = (await check_log({}, None, None, None, None)).finding
+    assert (found.id, found.severity) == ("data-lost/log", Severity.CRITICAL)
+    assert "store S1 lacks data" in found.cause

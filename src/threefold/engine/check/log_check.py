@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -82,7 +82,8 @@ async def check_log(
         cause = "a store is being replaced: check the log again when that is finished"
         return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))
     except ThreefoldError as error:
-        return LogCheck(_of_rollbacks(rolled_back, error) if rolled_back else _of_failed_read(error))
+        failure = _of_failed_read(error)
+        return LogCheck(replace(failure, cause="; ".join([failure.cause, *_rollback_causes(rolled_back)])))
     with suppress(ThreefoldError):
         judgement = await judge_primary(primary, stores, keyring, clock) if decision else None
         if judgement and judgement.standing.needs_person and not is_chosen(judgement.server, judgement.chain):
@@ -91,7 +92,11 @@ async def check_log(
                 Finding("log-production", Severity.WARNING, cause, "-- shell: threefold status", subject=_NAME)
             )
     found = finding(decision, lost or "")
-    return LogCheck(_of_rollbacks(rolled_back) if rolled_back and not found.is_fault else found, caught_up)
+    if rolled_back and not found.is_fault:
+        cause = "; ".join(_rollback_causes(rolled_back))
+        remedy = "a running Threefold fills the store by itself"
+        found = Finding("log-store-set-back", Severity.WARNING, cause, remedy, subject=_NAME)
+    return LogCheck(found, caught_up)
 
 
 async def held_back(
@@ -114,14 +119,9 @@ async def held_back(
     return None
 
 
-def _of_rollbacks(rolled_back: Mapping[str, str], error: ThreefoldError | None = None) -> Finding:
-    """Describe the stores that were set back. With ``error``, the others did not suffice to read the log."""
-    cause = "; ".join(f"store {name} lacks data: {reason}" for name, reason in sorted(rolled_back.items()))
-    remedy = "a running Threefold fills the store by itself"
-    if error is not None:
-        cause += f"; {error.message}"
-        remedy = "bring back the other stores; a running Threefold then fills the store by itself"
-    return Finding("log-store-set-back", Severity.WARNING, cause, remedy, subject=_NAME)
+def _rollback_causes(rolled_back: Mapping[str, str]) -> list[str]:
+    """Describe each store that was set back to an older state."""
+    return [f"store {name} lacks data: {reason}" for name, reason in sorted(rolled_back.items())]
 
 
 def _of_failed_read(error: ThreefoldError) -> Finding:
