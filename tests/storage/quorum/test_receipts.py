@@ -11,12 +11,15 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, StoredData, initialize_stores
 from tests.support.waiting import outlast
 from threefold.engine.health import rollbacks
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.output.notes import Doubt
 from threefold.storage.quorum.object_keys import FORMAT, slot_key
 from threefold.storage.quorum.receipts import rollback_reason
 from threefold.storage.quorum.trim import trim
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import Unknown, Unreadable
+from threefold.workflows.disaster.rolled_back import without_rolled_back
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
@@ -177,3 +180,17 @@ async def test_a_segment_shows_the_roll_back_when_the_last_entry_may_be_trimmed(
     await here.leading.trim()
     here.stores["S1"].restart(here.image)
     assert "it lacks wal/" in (await here.find(beacon, monkeypatch)).rolled_back["S1"]
+
+
+async def test_a_slow_log_does_not_clear_a_store_that_lacks_its_receipt(here, monkeypatch):
+    async def too_slow(*_, **__):
+        raise Unavailable("too few stores answered")
+
+    here.stores["S1"].restart(here.image)
+    monkeypatch.setattr(rollbacks, "read_extent", too_slow)
+    with pytest.raises(Unavailable):
+        await here.find(here.beacon(), monkeypatch)
+
+    parts = SimpleNamespace(stores=here.stores, keyring=KEYRING, clock=CLOCK)
+    async with without_rolled_back(parts, None, is_latest=True) as (_, notes):
+        assert [type(each) for each in notes] == [Doubt]

@@ -13,7 +13,8 @@ from contextlib import suppress
 from threefold.engine.health.beacon import LeaderStatus, read_leader
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.kernel.majority import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.receipts import may_be_deleted, read_receipts, rollback_reason
 from threefold.storage.quorum.recovery_reader import read_extent
@@ -26,7 +27,7 @@ async def read_voters(stores: Mapping[str, ObjectStore], keyring: Keyring, clock
     """Return the status of each store, after those that vote have shown what they confirmed to the last leader.
 
     No roll-back is found without a beacon that has receipts, or if too few stores answer. The caller's own reads then
-    report the cause.
+    report the cause. Raises Unavailable if a store lacks a receipt, and it is unknown whether a trim explains that.
     """
     driver = Driver(stores, clock)
     reading = driver.run(read_store_statuses(tuple(stores)))
@@ -46,7 +47,9 @@ async def read_voters(stores: Mapping[str, ObjectStore], keyring: Keyring, clock
         extent = await read_extent(stores, keyring, clock, hurried=True, keeps=Keep.HEADER)
     except Damaged:  # a roll-back explains that only if the log depends on such a store, and another has kept its data
         lost = {} if shown.has_quorum or not shown.intact else shown.lacking
-    except ThreefoldError:
+    except ThreefoldError as error:
+        if isinstance(error, Unavailable) and len(statuses.members) >= QUORUM:
+            raise  # the caller's own reads may succeed, and would then believe the store
         return statuses
     else:
         lost = {name: key for name, key in shown.lacking.items() if not may_be_deleted(key, leader.epoch, extent.found)}
