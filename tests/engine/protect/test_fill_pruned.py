@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 
 from tests.support.storage.memory import MemoryStore
 from threefold.engine.protect.fill_pruned import remove_pruned
+from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.store import Unknown
 
 OLD, MIDDLE, NEW = (f"snapshots/2027010{day}T000000Z-00000000" for day in (1, 2, 3))
+STRAY = "snapshots/29990101T000000Z-00000000"
+_NAMES = (f"S{number}" for number in count())
 PIN = "documents/prune/20270101T120000Z-00000000.pin-20270101T000000Z-00000000"
 
 
 def _store(*keys: str) -> MemoryStore:
-    store = MemoryStore()
+    store = MemoryStore(next(_NAMES))
     store.objects = dict.fromkeys(keys, b"x")
     return store
 
@@ -21,13 +26,15 @@ def _store(*keys: str) -> MemoryStore:
 @pytest.mark.parametrize(
     ("sources", "left"),
     [
-        ([[NEW], [NEW]], {NEW}),
-        ([[NEW, OLD, PIN], [NEW]], {NEW, OLD, PIN}),
-        ([[MIDDLE], [MIDDLE]], {MIDDLE, NEW}),
-        ([[], []], {OLD, MIDDLE, NEW, PIN}),
-        ([[NEW]], {OLD, MIDDLE, NEW, PIN}),
+        ([[FORMAT, NEW], [FORMAT, NEW]], {NEW}),
+        ([[FORMAT, NEW, OLD, PIN], [FORMAT, NEW]], {NEW, OLD, PIN}),
+        ([[FORMAT, MIDDLE], [FORMAT, MIDDLE]], {MIDDLE, NEW}),
+        ([[FORMAT], [FORMAT]], {OLD, MIDDLE, NEW, PIN}),
+        ([[FORMAT, NEW]], {OLD, MIDDLE, NEW, PIN}),
+        ([[FORMAT, NEW], [NEW]], {OLD, MIDDLE, NEW, PIN}),
+        ([[FORMAT, STRAY], [FORMAT]], {OLD, MIDDLE, NEW, PIN}),
     ],
-    ids=["pruned", "on one source", "newer than theirs", "all are lost", "a single source"],
+    ids=["pruned", "on one source", "newer than theirs", "all are lost", "a single source", "emptied", "stray"],
 )
 async def test_only_what_both_sources_have_pruned_is_deleted(sources: list[list[str]], left: set[str]) -> None:
     target = _store(OLD, MIDDLE, NEW, PIN)
@@ -39,7 +46,7 @@ async def test_a_source_that_does_not_answer_proves_nothing(monkeypatch: pytest.
     async def no_answer(*_: object, **__: object) -> Unknown:
         return Unknown("timed out")
 
-    target, silent = _store(OLD), _store(NEW)
+    target, silent = _store(OLD), _store(FORMAT, NEW)
     monkeypatch.setattr(silent, "read", no_answer)
-    assert await remove_pruned(target, [_store(NEW), silent]) == []
+    assert await remove_pruned(target, [_store(FORMAT, NEW), silent]) == []
     assert OLD in target.objects

@@ -12,7 +12,8 @@ from typing import Final
 
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.object_keys import DOCUMENTS
-from threefold.storage.stores.store import ABSENT, ObjectStore, list_keys
+from threefold.storage.stores.store import ObjectStore, list_keys
+from threefold.storage.stores.strays import is_stray
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 
 _PINS_AND_GAPS: Final = f"{DOCUMENTS}/prune"
@@ -21,20 +22,20 @@ _PINS_AND_GAPS: Final = f"{DOCUMENTS}/prune"
 async def remove_pruned(target: ObjectStore, sources: Sequence[ObjectStore]) -> list[str]:
     """Delete from a store that was set back the manifests and pins that both ``sources`` lack, and return their keys.
 
-    A confirmed object is on two stores, so one of the sources would have it. Prune never deletes the newest snapshot.
-    So only what is older than the sources' newest snapshot is deleted, and an image can still replace lost ones.
+    The sources must have kept their data: one of them then has each confirmed object that no prune has deleted. Prune
+    never deletes the newest snapshot. So only what is older than a snapshot on both sources is deleted.
     """
-    if len(sources) < QUORUM:
+    if len(sources) != QUORUM:
         return []
     listings = await asyncio.gather(*(list_keys(source, SNAPSHOTS) for source in sources))
-    kept = set[str]().union(*filter(None, listings))
-    if not kept:
+    first, second = (listing or set() for listing in listings)
+    if not first & second:
         return []
-    newest = _name(max(kept))
+    newest = _name(max(first & second))
 
     own = [key for prefix in (SNAPSHOTS, _PINS_AND_GAPS) for key in await list_keys(target, prefix) or ()]
-    older = sorted(key for key in own if key not in kept and _name(key) < newest)
-    pruned = [key for key in older if await _all_lack(sources, key)]
+    older = sorted(key for key in own if key not in first | second and _name(key) < newest)
+    pruned = [key for key in older if await is_stray([target, *sources], key)]  # a listing would not prove that
     if not pruned or await target.delete(pruned) is not None:
         return []
     return pruned
@@ -43,9 +44,3 @@ async def remove_pruned(target: ObjectStore, sources: Sequence[ObjectStore]) -> 
 def _name(key: str) -> str:
     """Return the last part of a key, which begins with the time at which its object was made."""
     return key.rpartition("/")[2]
-
-
-async def _all_lack(stores: Sequence[ObjectStore], key: str) -> bool:
-    """Decide whether each of these stores reports the key as absent. A listing would not prove that."""
-    answers = await asyncio.gather(*(store.read(key, length=1) for store in stores))
-    return all(answer is ABSENT for answer in answers)

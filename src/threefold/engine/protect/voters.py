@@ -337,7 +337,8 @@ class Voters:
         counts = self._epoch.counted_entries()
         self._filling = name
         try:
-            if name in self._set_back and (pruned := await remove_pruned(self._deps.stores[name], sources)):
+            whole = [store for store in sources if not self._is_behind(store.name)]
+            if name in self._set_back and (pruned := await remove_pruned(self._deps.stores[name], whole)):
                 self._deps.report("removed pruned snapshots from the store", store=name, keys=", ".join(pruned))
             codec = self._epoch.leadership.scope.codec.fork()
             postpones = self._second_looks[name].postpones if may_postpone else lambda *_: False
