@@ -23,6 +23,7 @@ from tools.suite.parts import (
     batches,
     divide,
     fitting,
+    latest_starts,
     needs_images,
     only_in_soak,
     quickest,
@@ -192,6 +193,12 @@ def test_a_short_file_keeps_its_order_although_a_later_test_is_longer() -> None:
     cases = [slow("a.py::first", 5), slow("a.py::second", 100), slow("b.py::only", 50)]
     for at in range(len(cases)):
         assert batches(ci._rotated(cases, at))[SLOW] == cases
+
+
+def test_no_test_of_a_short_file_runs_without_the_earlier_ones() -> None:
+    cases = [slow("a.py::first", 5), slow("a.py::long", 200), slow("a.py::last", 5)]
+    assert fitting(cases, 100) == cases[:1]
+    assert list(latest_starts(cases, 1000, 1).values()) == [995, 800, 800]
 
 
 def test_make_test_keeps_the_whole_files_with_the_quickest_tests_and_the_new_ones() -> None:

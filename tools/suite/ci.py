@@ -15,12 +15,13 @@ from tools.suite import checkout
 from tools.suite.history import NAMING, PUSH_S, Commit, assumed_base, by_relevance, turn_of
 from tools.suite.parts import (
     IMAGES_S,
-    WHOLE_FILE_S,
     Case,
     file_of,
     fitting,
     folder_of,
+    latest_starts,
     needs_images,
+    ordered_files,
     seconds_of,
     slowness,
 )
@@ -59,9 +60,8 @@ def _rotated(cases: Sequence[Case], number: int) -> list[Case]:
     if not cases:
         return []
     start = number % len(cases)
-    same_file = [place for place, case in enumerate(cases) if file_of(case.name) == file_of(cases[start].name)]
-    if cases[start].kind.by_file or sum(cases[place].seconds for place in same_file) <= WHOLE_FILE_S:
-        start = same_file[0]
+    if (file := file_of(cases[start].name)) in ordered_files(cases):
+        start = [file_of(case.name) for case in cases].index(file)
     return [*cases[start:], *cases[:start]]
 
 
@@ -119,8 +119,7 @@ def run_ci(suite: Suite, plan: Plan, began: float) -> bool:
     print(f"\npart 0 ended after {(time.time() - began) / 60:.0f} minutes; times are now estimated {factor:.2f}-fold")
 
     def run_until(end: float, title: str, cases: Sequence[Case]) -> bool:
-        latest_starts = {case.name: end - factor * case.seconds for case in cases}
-        return run(suite, title, cases, latest_starts=latest_starts, stop_at=stop_at)
+        return run(suite, title, cases, latest_starts=latest_starts(cases, end, factor), stop_at=stop_at)
 
     # The turn's images are built first, because their time is the least certain.
     if not checkout.prepare(plan.turn, stop_at):

@@ -131,21 +131,33 @@ def batches(cases: Iterable[Case]) -> dict[Kind, list[Case]]:
     groups: dict[Kind, list[Case]] = {kind: [] for kind in (QUICK, SLOW, SCENARIOS, CONTAINERS)}
     for case in cases:
         groups[case.kind].append(case)
-    return {kind: _longest_first(group, kind) for kind, group in groups.items() if group}
+    return {kind: _longest_first(group) for kind, group in groups.items() if group}
 
 
-def _longest_first(cases: Sequence[Case], kind: Kind) -> list[Case]:
+def _seconds_by_file(cases: Iterable[Case]) -> dict[str, float]:
+    file_s: dict[str, float] = defaultdict(float)
+    for case in cases:
+        file_s[file_of(case.name)] += case.seconds
+    return file_s
+
+
+def ordered_files(cases: Collection[Case]) -> set[str]:
+    """Returns the files that one worker runs in their order. A test there may continue what an earlier one began."""
+    file_s = _seconds_by_file(cases)
+    return {file_of(case.name) for case in cases if case.kind.by_file or file_s[file_of(case.name)] <= WHOLE_FILE_S}
+
+
+def _longest_first(cases: Sequence[Case]) -> list[Case]:
     """Puts the files that take longest first, and keeps the order within each.
 
     In a file that the workers divide, a long test goes ahead by itself, or its worker would end long after the others.
     """
-    file_s: dict[str, float] = defaultdict(float)
-    for case in cases:
-        file_s[file_of(case.name)] += case.seconds
+    file_s = _seconds_by_file(cases)
+    ordered = ordered_files(cases)
 
     def place_of(case: Case) -> tuple[float, str]:
         file = file_of(case.name)
-        if kind.by_file or file_s[file] <= WHOLE_FILE_S:
+        if file in ordered:
             return -file_s[file], file
         return -max(case.seconds, _LONG_S), file  # the short ones stay together, because they share servers
 
@@ -166,19 +178,33 @@ def seconds_of(cases: Iterable[Case]) -> float:
     )
 
 
-def fitting(cases: Iterable[Case], seconds: float) -> list[Case]:
+def fitting(cases: Sequence[Case], seconds: float) -> list[Case]:
     """Goes through the tests in their order, and returns each that still fits into so many seconds.
 
-    A short test that does not fit excludes the rest of its file: its time may be the start of servers that they share.
+    A test that does not fit excludes the rest of an ordered file. A short one does that in any file: its time may be
+    the start of servers that they share.
     """
     chosen: list[Case] = []
     ended: set[str] = set()
+    ordered = ordered_files(cases)
     for case in cases:
         if file_of(case.name) not in ended and seconds_of([*chosen, case]) <= seconds:
             chosen.append(case)
-        elif case.seconds < _LONG_S:
+        elif case.seconds < _LONG_S or file_of(case.name) in ordered:
             ended.add(file_of(case.name))
     return chosen
+
+
+def latest_starts(cases: Sequence[Case], end: float, factor: float) -> dict[str, float]:
+    """Returns until when each test may start. In an ordered file, none starts after an earlier one was left out."""
+    ordered = ordered_files(cases)
+    of_file: dict[str, float] = {}
+    starts = {}
+    for case in cases:
+        starts[case.name] = end - factor * case.seconds
+        if (file := file_of(case.name)) in ordered:
+            starts[case.name] = of_file[file] = min(starts[case.name], of_file.get(file, end))
+    return starts
 
 
 def slowness(cases: Iterable[Case], measured: Durations) -> float:
