@@ -1,5 +1,6 @@
 """Taking a journal over, and compacting it, while stores are away or have lost their data."""
 
+import asyncio
 import os
 from datetime import UTC, datetime, timedelta
 
@@ -8,17 +9,18 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
+from threefold.kernel.errors import Damaged, Fenced, Unavailable, UnknownMasterKey
 from threefold.storage.files import object_keys, set_stores
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Horizon, Moment
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
-from threefold.storage.files.journal_writer import fence
-from threefold.storage.files.objects import Entry, check_object, is_seal, joined
+from threefold.storage.files.journal_writer import JournalWriter, fence
+from threefold.storage.files.objects import Entry, check_object, encode_marker, is_seal, joined
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import Unknown
 
 LAST = object_keys.slot_key("attachments", 1, 2)
+NEXT = object_keys.slot_key("attachments", 2, 0)
 FILES = {"first": b"1", "second": b"2"}
 
 
@@ -169,3 +171,54 @@ async def test_stray_files_at_the_next_keys_stop_neither_an_agent_nor_the_next_o
                 await running.commit()
     assert await stored_contents(stores.another()) == files
     assert [key for key, each in s2.objects.items() if each == body] in ([], [LAST])
+
+
+def _append_beside_a_stray() -> tuple[JournalWriter, SetStores]:
+    """Begins to write NEXT while S1 has a stray file there, and S3 is away."""
+    stores = memory_set(store=Store)
+    stores.stores["S1"].objects[NEXT] = b"stray"
+    stores.stores["S3"].away = True
+    writer = JournalWriter(stores, 2)
+    writer.append(Entry())
+    return writer, stores
+
+
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_beside_a_stray_file_the_slow_store_decides_a_slot(is_sealed):
+    writer, stores = _append_beside_a_stray()
+    await asyncio.sleep(30)
+    assert (writer.settled, writer.failure) == (0, None)
+
+    if is_sealed:
+        stores.stores["S3"].objects[NEXT] = encode_marker(NEXT, stores.keyring, stores.nonce())
+    stores.stores["S3"].away = False
+    await asyncio.sleep(5)
+    assert (writer.settled, isinstance(writer.failure, Fenced)) == (0 if is_sealed else 1, is_sealed)
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_a_stray_file_and_a_lost_store_are_no_take_over_and_the_next_run_goes_on():
+    writer, stores = _append_beside_a_stray()
+    with pytest.raises(Unavailable, match=f"{NEXT} is damaged on S1"):
+        await writer.wait_for_slots(1)
+    assert writer.settled == 0
+
+    stores.stores["S1"].objects[object_keys.numbered("runs", "attachments", 2)] = b"stray"
+    first = object_keys.numbered("runs", "attachments", 1)
+    for name in ("S1", "S2"):
+        stores.stores[name].objects[first] = encode_marker(first, stores.keyring, stores.nonce())
+    with pytest.raises(Unavailable, match="runs/attachments/00000002 is damaged on S1"):
+        await fence(stores.another())
+    await fence(stores)
+
+
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize("third", ["away", "replaced"])
+async def test_a_reader_that_a_stray_file_stops_names_its_store_and_key(third):
+    stores = memory_set(store=Store)
+    stores.stores["S1"].objects[NEXT] = b"stray"
+    stores.stores["S3"].away = third == "away"
+    stores.stores["S3"].objects.clear()
+    with pytest.raises(Unavailable if third == "away" else Damaged, match=f"{NEXT} is damaged on S1"):
+        await stores.copies(NEXT, is_seal)

@@ -31,7 +31,15 @@ from threefold.storage.stores.copies import OrderedCopies, are_arriving
 from threefold.storage.stores.downlink import CopyReads
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.reads import Reader
-from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable, hangs, list_keys
+from threefold.storage.stores.store import (
+    Gone,
+    ObjectStore,
+    Unknown,
+    Unreadable,
+    damage_without_quorum,
+    hangs,
+    list_keys,
+)
 from threefold.storage.stores.strays import is_stray
 from threefold.storage.vault.third_copies import ThirdCopies
 from threefold.storage.vault.uploads import Uploads
@@ -43,7 +51,7 @@ _FIRST_READ_BYTES: Final = 4096
 _READ_BYTES: Final = 8 * 2**20
 _PAUSES_S: Final = (0.05, 2.0)
 _LISTING_PAUSES_S: Final = (0.1, 0.2, 0.4, 0.8, 1.6)
-_STRAY_WAIT_S: Final = 5.0  # for the third store, if another one has a stray file under the key
+_STRAY_WAIT_S: Final = 5.0  # for the answers that show whether a listed key is a stray file
 _ABSENCE_GRACE_S: Final = 0.5  # the third store may have the only copy of an entry that was never confirmed
 _PRESENCE_GRACE_S: Final = 0.05  # cancelling a request costs its connection
 _STAGGER_S: Final = 2.0
@@ -63,6 +71,13 @@ class Copies(Generic[T]):
     def answered(self) -> set[str]:
         """Return the stores whose state is known: they have a valid copy, a damaged copy, or none."""
         return {*self.valid, *self.absent, *self.damaged}
+
+    def damage(self, key: str) -> Damaged:
+        """Return the error for a key without a valid copy: its master key is unknown, or its copies are damaged."""
+        cause = max(self.damaged.values(), key=lambda damage: isinstance(damage, UnknownMasterKey))
+        if isinstance(cause, UnknownMasterKey):
+            return cause
+        return Damaged(f"{key} is damaged on {' and '.join(sorted(self.damaged))} ({cause.message})", hint=cause.hint)
 
 
 async def _always_members() -> None:
@@ -158,8 +173,10 @@ class SetStores:
             if counting() or is_decisive:
                 return counting()
             if is_decisive is not None and len(found.answered) == len(self.stores):
-                raise max(found.damaged.values(), key=lambda damage: isinstance(damage, UnknownMasterKey))
+                raise found.damage(key)
             if self.clock.monotonic() + pause > until:
+                if found.damaged:
+                    raise Unavailable(damage_without_quorum(key, found.damaged), hint=_HINT)
                 raise Unavailable(f"too few stores answer whether {key} exists", hint=_HINT)
             await self.clock.sleep(pause)
             pause = min(2 * pause, _PAUSES_S[1])
@@ -202,7 +219,7 @@ class SetStores:
                 elif isinstance(body, Gone):
                     found.absent.add(name)
                 elif isinstance(body, Unreadable):
-                    found.damaged[name] = Damaged(f"{key} is damaged on {name}")
+                    found.damaged[name] = Damaged(body.reason)
             except Damaged as damage:
                 found.damaged[name] = damage
 
@@ -261,15 +278,15 @@ class SetStores:
         answers = await answers_before_deadline(self.stores, lambda store: store.read(key), _STRAY_WAIT_S)
         found = [each for each in answers.values() if isinstance(each, bytes | Unreadable)]
         is_on_one = len(found) == 1 and any(isinstance(each, Gone) for each in answers.values())
-        return is_on_one and not (isinstance(found[0], bytes) and self._may_be_authentic(key, found[0]))
+        return is_on_one and (isinstance(found[0], Unreadable) or self._is_no_object(key, found[0]))
 
-    def _may_be_authentic(self, key: str, body: bytes) -> bool:
-        """Decide whether these bytes are a writer's object, perhaps under a newer master key."""
+    def _is_no_object(self, key: str, body: bytes) -> bool:
+        """Decide whether these bytes are certainly no writer's object. One with an unknown master key may be."""
         try:
             objects.check_object(key, body, self.keyring)
         except Damaged as damage:
-            return isinstance(damage, UnknownMasterKey)
-        return True
+            return not isinstance(damage, UnknownMasterKey)
+        return False
 
     async def chunks(self, wanted: Sequence[tuple[bytes, Place]]) -> list[bytes]:
         """Read chunks of one object with one request, and return their verified content.
@@ -328,31 +345,43 @@ class SetStores:
     ) -> list[Stored | KeyTaken]:
         """Create an object on all stores, retrying until two have answered definitely, and return the answers.
 
-        There is no time limit. The third copy continues in the background. If ``decided`` is given, it says
-        instead when the answers are enough, and only stores that vote are written to. An object that is not
-        ``awaited`` leaves the line to commits.
+        The third copy continues in the background. If ``decided`` is given, it says instead when the answers are
+        enough, and only stores that vote are written to. An object that is not ``awaited`` leaves the line to commits.
 
-        Without ``decided``, a stray file on one store is not among the answers if the other two take the object soon.
+        Without ``decided``, one store's stray file under the key is no answer, so the other two stores decide. Only
+        that wait has a time limit. It raises Unavailable, and the caller's next attempt uses another key.
         """
         voters = decided is not None
         copies = OrderedCopies(self.stores.values(), key, body, awaited=awaited, prompt=self.prompt)
         ended = asyncio.Event()
-        pending = {asyncio.create_task(self._create_on(each, copies, ended, voters)) for each in self.stores.values()}
+        tasks = {
+            asyncio.create_task(self._create_on(store, copies, ended, voters)): name
+            for name, store in self.stores.items()
+        }
+        pending = set(tasks)
         answers: list[Stored | KeyTaken] = []
+        stray_on = ""
 
         def is_enough() -> bool:
             """Decide whether the answers so far end the wait."""
-            return decided(answers) if decided else len(answers) >= QUORUM
+            if decided:
+                return decided(answers)
+            is_taken = any(isinstance(answer, KeyTaken) for answer in answers)
+            return len(answers) >= QUORUM or (is_taken and bool(stray_on))
 
         try:
             while pending and not is_enough():
-                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-                answers += [answer for task in done if (answer := task.result()) is not None]
-            if not decided and (own := self._without_stray(key, answers)) is not None:
-                if pending and len(own) < QUORUM:
-                    done, pending = await asyncio.wait(pending, timeout=_STRAY_WAIT_S)
-                    own += [answer for task in done if (answer := task.result()) is not None]
-                answers = own if len(own) >= QUORUM else answers
+                timeout_s = TIMEOUT_S if stray_on else None
+                done, pending = await asyncio.wait(pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+                if not done:
+                    raise Unavailable(damage_without_quorum(key, [stray_on]), hint=_HINT)
+                for task in done:
+                    answer = task.result()
+                    has_spare_store = not decided and not stray_on and len(self.stores) > QUORUM
+                    if has_spare_store and isinstance(answer, KeyTaken) and self._is_no_object(key, answer.existing):
+                        stray_on = tasks[task]
+                    elif answer is not None:
+                        answers.append(answer)
         except BaseException:
             await cancel_and_wait(*pending)
             raise
@@ -360,13 +389,6 @@ class SetStores:
         for task in pending:
             self._third_copies.keep(task, copies)
         return answers
-
-    def _without_stray(self, key: str, answers: Sequence[Stored | KeyTaken]) -> list[Stored | KeyTaken] | None:
-        """Return the other answers if exactly one shows foreign bytes, and those are no object of any writer."""
-        taken = [each for each in answers if isinstance(each, KeyTaken)]
-        if len(taken) != 1 or self._may_be_authentic(key, taken[0].existing):
-            return None
-        return [each for each in answers if isinstance(each, Stored)]
 
     async def put(self, key: str, body: bytes, *, awaited: bool = True) -> bool:
         """Create an object on two stores, and return False if one of them has other bytes. Raises Unavailable."""

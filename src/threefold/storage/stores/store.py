@@ -10,7 +10,7 @@ caller can determine who wrote the object, by reading it back and comparing its 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
@@ -211,6 +211,11 @@ def reconnections(store: ObjectStore) -> int:
     """Return a number that changes whenever the store's server may have been restarted. This sends no request."""
     count: int = getattr(store, "reconnections", 0)
     return count
+
+
+def damage_without_quorum(key: str, damaged_on: Iterable[str]) -> str:
+    """Return the message for a key that is not intact on these stores, while too few others can decide about it."""
+    return f"{key} is damaged on {' and '.join(sorted(damaged_on))}, and too few other stores answer"
 
 
 async def obstacles_of(store: ObjectStore) -> Sequence[Obstacle] | Unknown:
