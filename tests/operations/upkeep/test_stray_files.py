@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,7 +12,8 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import DAY, check_restorable, history, prune
 from tests.support.storage.scrubbing import scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, LOG, NAMES, T0, EpochWriter, StoredData
-from threefold.engine.production.stored_chain import StoredChain
+from threefold.engine.production.stored_chain import StoredChain, records_on
+from threefold.engine.production.succession import Succession
 from threefold.engine.protect.fill import LAST, fill
 from threefold.kernel.errors import Unavailable
 from threefold.operations.upkeep.wrapped import copies_on
@@ -29,10 +31,11 @@ from threefold.storage.vault.manifest import snapshot_key
 
 LATER = "20990101T000000Z-00000000"
 PERIOD = f"degraded/guard/{7:016x}-00000001-{9:016x}-00000000"
+SUCCESSION = "documents/successions/0000000001"
 LIKE_KEYS = [
     *("epochs/7fffffff", "log/00000008/0000000fffff", "members/00000001", "timelines/00000009", f"keys/{7:016x}"),
     *(f"snapshots/{LATER}", f"packs/{LATER}", f"prune/{LATER}.00000000-now", PERIOD),
-    *("documents/successions/0000000001", "documents/plans/README.txt", "files/runs/copy/00000001"),
+    *(SUCCESSION, "documents/plans/README.txt", "files/runs/copy/00000001"),
 ]
 
 
@@ -130,6 +133,45 @@ async def test_a_period_on_one_store_counts_although_it_cannot_be_read(system, a
     system.stores["S1"].objects[PERIOD] = b"period"
     monkeypatch.setattr(system.stores["S1"], "read", fail)
     assert (await list_declarations(system.stores, KEYRING)).active() == [PERIOD]
+
+
+async def test_a_succession_is_stored_and_found_beside_a_stray_with_its_number() -> None:
+    stores = {name: MemoryStore(name) for name in NAMES}
+    stores["S1"].objects[SUCCESSION] = b"stray" * 99
+    chain = StoredChain(stores, KEYRING, CLOCK)
+    records = (Succession(1, server="first"), Succession(2, server="second"))
+    for record in records:
+        assert len(await chain.read()) + 1 == record.number
+        assert await chain.put(record)
+    assert await chain.read() == records
+    assert await records_on(stores["S1"], KEYRING) == [records[1]]
+
+
+@pytest.mark.parametrize("third", ["away", "no member"])
+async def test_a_stray_takes_no_number_of_a_succession_while_a_store_is_lost(third) -> None:
+    """Three stores would later report that number as the end of the chain, and so hide the next record."""
+    stores = {name: MemoryStore(name) for name in NAMES}
+    stores["S1"].objects[SUCCESSION] = b"stray" * 99
+    stores["S3"].read = stores["S3"].create = AsyncMock(return_value=Unknown("away"))
+    if third == "no member":
+        del stores["S3"]
+    chain = StoredChain(stores, KEYRING, CLOCK)
+    with pytest.raises(Unavailable, match=f"{SUCCESSION} is damaged on S1"):
+        await chain.read()
+    with pytest.raises(Unavailable, match=f"{SUCCESSION} is damaged on S1"):
+        await chain.put(Succession(1))
+
+
+@pytest.mark.parametrize("damaged_on", [["S1"], ["S1", "S2"]])
+async def test_a_damaged_succession_keeps_its_number_if_it_was_certainly_stored(damaged_on) -> None:
+    stores = {name: MemoryStore(name) for name in ("S1", "S2")}
+    for name in damaged_on:
+        stores[name].objects[SUCCESSION] = b"damaged" * 99
+    chain = StoredChain(stores, KEYRING, CLOCK)
+    later = [Succession(2, server="second")] if len(damaged_on) == 1 else []
+    for record in later:
+        await chain.put(record)
+    assert await chain.read() == (Succession(1), *later)
 
 
 @pytest.mark.parametrize("is_one_lost", [False, True])

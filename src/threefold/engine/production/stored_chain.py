@@ -24,13 +24,17 @@ from typing import Final
 from threefold.engine.production.succession import Chain, Succession, succession_from
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.storage.quorum.document_procedures import DamagedOnOneStore
 from threefold.storage.quorum.documents import StoredDocuments, open_document
 from threefold.storage.quorum.object_keys import DOCUMENTS
 from threefold.storage.stores.store import ObjectStore
 
 _KIND: Final = "successions"
 _NUMBERS_AT_ONCE: Final = 3  # a single store can lack a record, and have the next one
+_LAST_COPY_HINT: Final = (
+    "bring the third store back; if it is lost, repair that file, or remove it if it is a stray file"
+)
 
 
 class StoredChain:
@@ -63,9 +67,16 @@ class StoredChain:
         """Read one record, or return None if it does not exist.
 
         A record without an intact copy must not stop production. It keeps its number, and a scrub reports it.
+
+        A single damaged copy at the end of the chain is the exception, and raises Unavailable. It may be a stray file.
+        Two stores would then report its number absent later, and so hide every record that was stored after it.
         """
         try:
             body = await self._documents.read(_name(number), hurried=True)
+        except DamagedOnOneStore as damage:
+            if await self._record(number + 1) is None:
+                raise Unavailable(f"{damage.message}, and no other voting store has it", hint=_LAST_COPY_HINT) from None
+            return Succession(number)
         except Damaged:
             return Succession(number)
         return None if body is None else succession_from(json.loads(body))

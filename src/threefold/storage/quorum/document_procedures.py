@@ -32,7 +32,7 @@ from threefold.storage.quorum.list_procedure import listed
 from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.quorum.requests import Answer, Answers, Create, FanOut, List, Procedure, Read
 from threefold.storage.quorum.slot_view import GRACE_S
-from threefold.storage.stores.store import ABSENT, CreateResult, Page, Unreadable
+from threefold.storage.stores.store import ABSENT, CreateResult, Page, Unreadable, damage_without_quorum
 
 _LAST_STORE_GRACE_S: Final = 1.5  # how long the third store may take longer than the others
 _FIRST_STORE_WAIT_S: Final = 5.0
@@ -40,6 +40,10 @@ _PURPOSE: Final = "document"
 _HINT: Final = "two of the three stores are needed: see `threefold status`"
 
 Decrypt = Callable[[bytes], bytes]  # raises Damaged
+
+
+class DamagedOnOneStore(Damaged, kind="Damaged"):
+    """The only copy of a document is not intact. It may be a stray file, but too few stores vote to show that."""
 
 
 @dataclass(slots=True)
@@ -116,6 +120,8 @@ def create_document(
     yield from _create(lacking, key, sealed if best is None else copies.sealed[best], copies, needed)
     best, holders = copies.best(), copies.holders()
     if best is None or len(holders) < QUORUM:
+        if copies.damaged:
+            raise Unavailable(damage_without_quorum(key, copies.damaged), hint=_HINT)
         raise _too_few(len(holders), stores)
     yield from _check_voters(stores, holders, keyring)
     return best
@@ -149,6 +155,8 @@ def read_document(
         return None
     if len(copies.damaged) >= QUORUM or (copies.damaged and not silent):
         raise _damage(key, copies)
+    if copies.damaged:
+        raise Unavailable(damage_without_quorum(key, copies.damaged), hint=_HINT)
     raise Unavailable(f"no store that answers has {key}", hint=_HINT)
 
 
@@ -236,7 +244,8 @@ def _damage(key: str, copies: Copies) -> Damaged:
         return Damaged(
             f"{key} is encrypted with master key {other_keys[0]}, which is not in this key file", hint=REPLACE_HINT
         )
-    return Damaged(
+    error = Damaged if len(copies.damaged) >= QUORUM else DamagedOnOneStore
+    return error(
         f"{key} is damaged on {' and '.join(sorted(copies.damaged))}",
         hint="`threefold store scrub` repairs it if another store has an intact copy",
     )
