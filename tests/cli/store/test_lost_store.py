@@ -74,7 +74,7 @@ async def test_the_new_key_is_stored_only_if_the_store_accepts_it(config: Path, 
 
 
 def test_a_store_without_a_key_leads_to_its_replacement(config: Path) -> None:
-    (alert,) = of_stores(SimpleNamespace(store_problems={"S1": "S1 has no credentials"}), ())
+    (alert,) = of_stores(SimpleNamespace(store_problems={"S1": "S1 has no credentials"}, set_back=()), ())
     (remedy,) = credential_remedies(load(config))
     assert all("replace-a-store" in each for each in (alert.remedy, remedy))
     add_successor(config, free_port(), "env:NEW")

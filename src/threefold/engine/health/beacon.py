@@ -120,6 +120,7 @@ class LeaderStatus:
     # A later field: the keys of objects that each store has confirmed (quorum/receipts.py). A store is identified by
     # its incarnation, because another machine may give it another name.
     receipts: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    set_back: Sequence[str] = ()  # a later field: the stores that are filled, because they returned to an older state
 
     @property
     def waits_for_line(self) -> bool:
@@ -143,7 +144,7 @@ def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
     record = leader_record(status) | {"settled": str(status.settled), "received": str(status.received)}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
     later |= {name: value for name in PACE_FIELDS if (value := record.pop(name))}
-    later |= {name: value for name in ("line", "bundled", "receipts") if (value := record.pop(name))}
+    later |= {name: value for name in ("line", "bundled", "receipts", "set_back") if (value := record.pop(name))}
     del record["checks"]
     if found := to_record(status.checks):
         later["checks"] = found

@@ -293,6 +293,7 @@ class LeaderBeacon:
             history=self._history(oldest if epoch.stream.connected or oldest else None),
             line=line,
             bundled=epoch.appender.spared,
+            set_back=self._voters.set_back(),
             receipts={epoch.log.incarnations[name]: keys for name, keys in epoch.appender.receipts.by_store().items()},
             checks=self._deps.feed.checks,
             paused_s=0.0 if self._paused_at is None else round(now - self._paused_at, 1),

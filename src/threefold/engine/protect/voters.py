@@ -369,6 +369,10 @@ class Voters:
             for name, queue in self._appender.queues.items()
         }
 
+    def set_back(self) -> tuple[str, ...]:
+        """Return the stores that were set back to an older state, and that vote again once they are filled."""
+        return tuple(sorted(self._set_back - self._refused))
+
     def lines(self, writes: StoreWrites, now: float) -> tuple[StoreLine, ...]:
         """Describe the state of each store for the beacon, including a store that joins."""
         lines = tuple(self._line(name, writes.refusal(name, now), now) for name in self._deps.stores)

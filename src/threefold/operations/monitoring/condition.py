@@ -26,10 +26,12 @@ class Condition:
     """The health of a system as the monitoring sees it at one moment.
 
     ``store_problems`` says for each store why it does not count for commits, or "". It is None if that is unknown.
+    ``set_back`` names the stores that work, and are filled because they returned to an older state.
     """
 
     health: Health
     store_problems: Mapping[str, str] | None = None
+    set_back: tuple[str, ...] = ()
 
     @property
     def assessment(self) -> Assessment:
@@ -77,7 +79,8 @@ def condition_of(
     )
     leader = LeaderSeen(status.state, status.reason, feed.age_s(now), line=status.line)
     core = Core(commits_of(status), leader, stores, snapshots, status.snapshot_pending, upgrade)
-    return Condition(judge(core, around), {store.name: _store_problem(store) for store in stores})
+    set_back = tuple(store.name for store in stores if store.name in status.set_back and store.takes_writes)
+    return Condition(judge(core, around), {store.name: _store_problem(store) for store in stores}, set_back)
 
 
 def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Finding | None:

@@ -100,7 +100,10 @@ def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Find
     if problems is None:
         return
     for name, problem in problems.items():
-        if problem:
+        if problem and name in condition.set_back:
+            text = f"store {name} was set back to an older state, and counts again once it is refilled"
+            yield Finding(_STORE + name, Severity.WARNING, text, "wait: Threefold refills it by itself")
+        elif problem:
             remedy = "threefold store status"
             if NO_CREDENTIALS in problem:
                 remedy = f"if it is lost, replace it ({REPLACE_PAGE}). Otherwise `{remedy}` says how to give its key"

@@ -131,7 +131,7 @@ def _leader_facts(status: ProtectionStatus) -> dict[str, Any] | None:
     if leader is None:
         return None
     record = leader_record(leader)
-    internal = {"history", *PACE_FIELDS, "checks", "line", "receipts"}
+    internal = {"history", *PACE_FIELDS, "checks", "line", "receipts", "set_back"}
     facts = {name: value for name, value in record.items() if name not in internal}
     facts["accepted_s"] = {name: age + leader.skipped_s.get(name, 0) for name, age in leader.accepted_s.items()}
     return {**facts, "settled": leader.settled, "received": leader.received}
