@@ -192,12 +192,13 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str], settings: Set
     for each in inventory.stores:
         holds = [each.holds.get(purpose, StoreListing()) for purpose in purposes]
         score = each.score
+        is_scrubbed = each.found or inventory.scrub.objects.get(each.name)
         rows.add_row(
             each.name,
             roles[each.name],
             str(each.total.objects) + (" [red]?[/]" if each.trouble else ""),
             *(size(held.bytes) for held in holds),
-            *(str(each.found.get(what, 0)) for what in ("missing", "damaged")),
+            *(str(each.found.get(what, 0)) if is_scrubbed else "?" for what in ("missing", "damaged")),
             f"{100 * score.answered:.2f} %" if score else "",
             f"{each.today.p50_ms:.1f} ms",
             f"{each.today.p99_ms:.1f} ms",
