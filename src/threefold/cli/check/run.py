@@ -43,7 +43,8 @@ async def check(given: CheckOptions) -> None:
     lines = [*view.finding_lines([_as_typed(each, setup) for each in findings]), *view.acceptance_lines(findings)]
     obstructed = [each.subject for each in findings if each.kind == store_files.KIND and each.is_fault]
     state = f"[yellow]Ready, but repair {escape(together(obstructed))}.[/]" if obstructed else "[green]Ready.[/]"
-    ready = f"{state} {plural(passed, 'check')} passed. To see whether the protection runs: threefold status"
+    gap = "\n" if obstructed else " "
+    ready = f"{state} {plural(passed, 'check')} passed.{gap}To see whether the protection runs: threefold status"
     output.report(facts, *lines, escape(scope), *([] if failed else [ready]))
     if failed:
         names = ", ".join(finding.subject for finding in failed)

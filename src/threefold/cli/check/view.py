@@ -52,7 +52,8 @@ def finding_lines(findings: Sequence[Finding]) -> Iterator[str]:
     """Yield each finding, and below it the remedy. Neighbours with the same remedy share it."""
     remedies: set[str] = set()
     for finding, following in zip(findings, [*findings[1:], None], strict=False):
-        yield f"{_MARKS[finding.severity]} [bold]{escape(finding.subject)}[/]: {escape(finding.text)}"
+        text = finding.text.removeprefix(f"{finding.subject}: ")  # a status or an alert has no label
+        yield f"{_MARKS[finding.severity]} [bold]{escape(finding.subject)}[/]: {escape(text)}"
         if not finding.remedy or (following and following.remedy == finding.remedy):
             continue
         is_repeated = "\n" in finding.remedy and finding.remedy in remedies  # a failed login fails several checks

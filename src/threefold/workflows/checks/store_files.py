@@ -46,7 +46,7 @@ def obstacle_finding(store: str, address: SftpAddress, obstacles: Sequence[Obsta
         top = _for_shell(posixpath.commonpath(denied), address)
         command = f"chown -hR {shlex.quote(address.user)} {top} && chmod -R u+rwX {top}"
     others = " (and further entries)" if len(obstacles) > 1 else ""
-    cause = f"on store {store}, {path} {first.trouble.value}{others}"
+    cause = f"store {store}: {path} {first.trouble.value}{others}"
     remedy = f"run as root on {address.host}: {command}"
     return Finding(f"{KIND}/{store}", Severity.WARNING, cause, remedy, _CONSEQUENCE, subject=f"store {store}")
 

@@ -49,7 +49,7 @@ async def repair(store, server, named: Path) -> None:
     ]
     finding = obstacle_finding("S1", outside, obstacles)
     assert finding.text.isprintable()
-    shown = re.fullmatch(r"on store S1, (.*) (cannot be|has the wrong) .*", plain(finding.cause))[1]
+    shown = re.fullmatch(r"store S1: (.*) (cannot be|has the wrong) .*", plain(finding.cause))[1]
     assert subprocess.check_output(["bash", "-c", f"printf %s {shown}"]) == os.fsencode(named)
     subprocess.run(["bash", "-ec", plain(finding.remedy).partition(": ")[2]], check=True)
     assert await store.obstacles() == []
