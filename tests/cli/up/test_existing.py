@@ -9,9 +9,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from tests.support.plain_output import unwrapped
 from threefold.cli.shared import existing_database
 from threefold.cli.up.existing import ExistingPrimarySteps
 from threefold.cli.up.options import UpOptions
+from threefold.kernel import local_files
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 
 
@@ -71,3 +73,13 @@ async def test_the_first_snapshot_is_not_skipped_because_the_status_runs_out_of_
     await ExistingPrimarySteps(Mock(folder=tmp_path), UpOptions(), None).take_first_snapshot(stack, schedule)
     assert [name for name, *_ in schedule.method_calls] == [outcome] * bool(outcome)
     assert ("snapshot" in stack.verbs) == (outcome == "done")
+
+
+async def test_a_refused_renewal_of_the_password_is_explained(monkeypatch, tmp_path, capsys) -> None:
+    (tmp_path / local_files.RECOVERED).touch()
+    monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock(role="threefold"))
+    home: Any = SimpleNamespace(settings=Mock(folder=tmp_path))
+    steps = ExistingPrimarySteps(home, UpOptions(), AsyncMock(renew_password=AsyncMock(return_value=False)))
+    monkeypatch.setattr(steps, "_allow_lookups", AsyncMock())
+    await steps._prepare(Mock(error=Refused("password authentication failed")))
+    assert "the role threefold is not renewed: it is a superuser" in unwrapped(capsys.readouterr().err)

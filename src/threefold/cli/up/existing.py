@@ -276,7 +276,9 @@ class ExistingPrimarySteps:
             self._home, self.primary = await first_login(self._home, self.primary, access, self._administrator)
             access = await self.primary.access()
         elif access.error and self._administrator is not None and successor.may_lack_password(self._home.settings):
-            await self._administrator.renew_password(self.primary)
+            if not await self._administrator.renew_password(self.primary):
+                why = "it is a superuser, owns objects or serves a standby"
+                self._output.warn(escape(f"the password of the role {self.primary.role} is not renewed: {why}"))
             access = await self.primary.access()
         if self._administrator is not None and not access.complete:
             self._output.note(f"preparing the primary as {self._administrator.name}")
