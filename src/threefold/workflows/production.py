@@ -23,7 +23,7 @@ from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.production.judgement import SESSION, Judgement, find_successor, judge_primary, too_few_stores
 from threefold.engine.production.open_fork import OpenFork
 from threefold.engine.production.server_marks import ServerMarks
-from threefold.engine.production.standing import Role, Standing
+from threefold.engine.production.standing import Role, Standing, is_chosen
 from threefold.engine.production.stored_fork import StoredFork
 from threefold.engine.production.succession import next_choice
 from threefold.engine.production.wording import advice, explanation
@@ -80,7 +80,7 @@ def _way_back(standing: Standing, settings: Settings) -> str:
     if standing.role is Role.COPY:
         return "to undo the upgrade, recover a moment before it: threefold list"
     return (
-        "to undo the upgrade and all changes since, stop the new PostgreSQL, then:\n"
+        "to undo the upgrade and all later changes, stop the new cluster, then:\n"
         "  threefold upgrade accept --back --no-wait\n"
         f"  {_take_over_command(settings)}\n"
         "  threefold upgrade accept --back\n"  # waits for the first snapshot, which needs the take-over
@@ -107,6 +107,26 @@ async def other_system_error(judgement: Judgement, settings: Settings) -> Threef
         hint = _way_back(judgement.standing, settings)
         return Refused("this database is from before an upgrade of PostgreSQL", hint=hint)
     return None
+
+
+async def with_way_back(refusal: ThreefoldError, settings: Settings) -> ThreefoldError:
+    """Replace the DRaaS server's ``refusal`` of a primary from before an upgrade by the error of `threefold up`."""
+    with suppress(ThreefoldError):
+        async with open_parts(settings, verb="look") as parts:
+            judgement = await judge_active_primary(parts)
+        if judgement is not None:
+            return await other_system_error(judgement, settings) or refusal
+    return refusal
+
+
+async def require_take_over(parts: Components) -> None:
+    """Raise Refused if an accepted primary is replaced, because no DRaaS server leads for it before a take-over."""
+    judgement = await judge_active_primary(parts)
+    if judgement and judgement.standing.role is Role.REPLACED and not is_chosen(judgement.server, judgement.chain):
+        raise Refused(
+            "the cluster is accepted, but it stays unprotected: this server was replaced",
+            hint=f"take over, then repeat this command:\n  {_take_over_command(parts.settings)}",
+        )
 
 
 async def judge_despite(

@@ -32,6 +32,7 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.agent_process import AgentProgram, keep_agent
 from threefold.engine.protect.background import StartTask, background_tasks
 from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.other_system import FormerSystem
 from threefold.engine.protect.run import protect as protect_until
 from threefold.engine.protect.snapshot_process import run_at_low_priority
 from threefold.engine.protect.stream import Durability
@@ -45,7 +46,7 @@ from threefold.operations.upkeep.renew import keep_locked
 from threefold.setup.known_systems import note_in_use
 from threefold.storage.quorum.membership import Membership, StoreReplacedError
 from threefold.workflows.checks.settings_file import SettingsFile
-from threefold.workflows.production import judge_after_failure
+from threefold.workflows.production import judge_after_failure, with_way_back
 from threefold.workflows.serving.database_healer import DatabaseHealer
 from threefold.workflows.serving.desk_feeder import DeskFeeder
 from threefold.workflows.serving.guard_upkeep import GuardUpkeep, report_replaced
@@ -191,6 +192,8 @@ async def _protect(
             except (Refused, BadInput) as error:
                 # With --take-over, a person wants this primary back, and has to correct the settings or the keys.
                 if take_over or not await _stays_replaced(error, found, monitors, stop):
+                    if isinstance(error, FormerSystem):
+                        raise await with_way_back(error, found) from None
                     raise
 
 

@@ -21,6 +21,7 @@ from threefold.operations.upgrade.situation import Stage
 from threefold.operations.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE, WITHOUT_WAIT
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.vault.chunk_store import Vault
+from threefold.workflows.production import require_take_over
 
 _FINISH_TIMEOUT_S: Final = 45.0
 _FINISH_POLL_S: Final = 1.0
@@ -73,6 +74,7 @@ async def accept(given: AcceptOptions) -> None:
         part = seen.stored.part + 1 if notice.ends(seen.stored.part) else seen.stored.part
         with output.progress() as progress:
             if waits:
+                await require_take_over(parts)
                 vault = Vault(parts.stores, parts.keyring, parts.clock)
                 await until_recoverable(vault, primary.system_identifier, part, progress)
     state = "can be recovered from the stores" if waits else "is unprotected until its first snapshot"
