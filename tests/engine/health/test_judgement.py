@@ -10,6 +10,7 @@ import pytest
 from threefold.engine.health import forecast
 from threefold.engine.health.active_site import GUARD_SESSION, HELD_GUARD_SESSION
 from threefold.engine.health.agent_links import WalSender
+from threefold.engine.health.causes import events_of
 from threefold.engine.health.commit_wait import PrimaryState, problems
 from threefold.engine.health.forecast import PrimaryOutlook, Slot
 from threefold.engine.health.judgement import Core, Setup, Surroundings, judge
@@ -132,3 +133,20 @@ def test_a_certificate_is_named_14_days_before_its_end(days: int, words: str | N
 def test_a_slot_is_named_before_the_disk_is_full(slot: Slot, free: float | None, words: str | None) -> None:
     reason = forecast.of_primary(PrimaryOutlook("threefold", None, [slot], GB, 1e6, free), "own")[forecast.SLOTS]
     assert words in reason.text if words else reason is None
+
+
+@pytest.mark.parametrize(
+    "former", [None, replace(LEADER, ended="has ended"), replace(LEADER, state="stopped"), replace(LEADER, age_s=60)]
+)
+def test_a_starting_server_is_the_cause_and_needs_no_further_start(former: LeaderSeen | None) -> None:
+    core = Core(commits(), former, STORES, is_starting=True)
+    found = judge(core, Surroundings(Setup(protect="threefold up dr"))).whole
+    (event,) = events_of(found.reasons)
+    assert event.cause.text == "commits wait: the DRaaS server is starting, and waits for the stores"
+    assert found.nobody_can_save
+    assert "threefold up dr" not in {each.remedy for each in found.reasons}
+
+
+def test_a_server_that_waits_beside_a_living_leader_changes_nothing() -> None:
+    core = Core(commits("ANY 1 (threefold)", SERVER), LEADER, STORES, is_starting=True)
+    assert judge(core, Surroundings()).whole.protected

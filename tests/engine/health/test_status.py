@@ -221,3 +221,24 @@ async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.C
             await check.ended()
             assert check.output.startswith("THREEFOLD UNKNOWN - crm: cannot query the primary"), check.output
             assert len(check.output.splitlines()) == 1
+
+
+@pytest.mark.slow
+async def test_a_server_that_waits_for_the_stores_at_its_start_has_not_ended(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    starting = "is starting, and waits for the stores"
+    async with site() as env:
+        status_command, first = StatusCommand(env, capsys), await env.protect()
+        await env.sync()
+        first.kill()
+        for name in ("S2", "S3"):
+            env.stores[name].kill()
+        second = env.begin_protecting()
+        await env.status_when(lambda found: starting in str(found["reasons"]))
+        assert "has ended" not in await status_command.unprotected_reasons()
+        check = env.run("check")
+        await check.ended()
+        assert starting in check.output
+        second.kill()
+        assert "has ended" in await status_command.unprotected_reasons()

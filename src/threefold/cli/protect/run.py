@@ -41,6 +41,7 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.process.child_process import python_command
+from threefold.kernel.process.start_mark import mark_start
 from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
 from threefold.setup.known_systems import note_in_use
@@ -148,9 +149,13 @@ async def _protect(
     lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None
     clock, report = SystemClock(), log_event
     agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
+    name = found.system.name
+    start = {
+        "the mark of the start": partial(mark_start, found.folder, name, partial(_has_started, monitors, name), clock)
+    }
     checks = partial(leader_checks, config)
     reopened_for: Membership | None = None
-    async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents, clock, report):
+    async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents | start, clock, report):
         while not stop.is_set():
             try:
                 async with monitors.observing(found, open_parts(found, verb="protect"), checks) as (parts, feed):
@@ -195,6 +200,12 @@ async def _protect(
                     if isinstance(error, FormerSystem):
                         raise await with_way_back(error, found) from None
                     raise
+
+
+def _has_started(monitors: Monitors, system: str) -> bool:
+    """Decide whether this process leads, or has found that its primary is not production."""
+    feed = monitors.feed(system)
+    return feed.leads(SystemClock().monotonic()) or feed.not_production is not None
 
 
 async def _stays_replaced(obstacle: ThreefoldError, found: Settings, monitors: Monitors, stop: asyncio.Event) -> bool:

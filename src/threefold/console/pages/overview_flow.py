@@ -133,6 +133,8 @@ def _primary(status: ProtectionStatus, title: str, inflow: Flow) -> Node:
 def _leader(status: ProtectionStatus) -> Node:
     seen, title = status.leader_seen, "DRaaS server"
     host = f"on {status.leader.host}" if status.leader else ""
+    if status.is_starting and not (seen and seen.lives):
+        return Node("server", title, Tone.BAD, "starting", "", Flow.STOPS)
     if seen is not None and (seen.ended or seen.state == "stopped"):
         return Node("server", title, Tone.BAD, "not running", host, Flow.STOPS)
     if seen is None or not seen.lives:

@@ -32,7 +32,8 @@ from threefold.engine.health.commit_rules import (
 )
 from threefold.engine.health.manager import Tool
 from threefold.engine.health.primary_facts import Facts, Override, StandbyFacts
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.engine.health.protection import START_HINT
+from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.kernel.output.finding_format import slug
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.postgres_versions import MAJORS
@@ -52,6 +53,7 @@ def judge(
     snapshot_interval: timedelta | None = None,
     agents: tuple[str, ...] = (),
     awaited: tuple[str, ...] = (),
+    is_starting: bool = False,
 ) -> list[Finding]:
     """Check the primary's facts against the rules for one server, and return a finding for each, passed or not.
 
@@ -59,12 +61,13 @@ def judge(
 
     ``sync`` is false for durability ``async``. ``application_name`` is the DRaaS server's standby name. ``agents`` has
     the standby names of all files agents, and ``awaited`` those that commits are meant to wait for.
+    ``is_starting`` means that a DRaaS server runs on this machine, and does not lead yet.
     """
     return [
         *_primary(facts),
         *_rights(facts),
         *_capacity(facts, application_name, agents),
-        *_commits_wait(facts, application_name, awaited, sync=sync),
+        *_commits_wait(facts, application_name, awaited, sync=sync, is_starting=is_starting),
         *_shared_names(facts, application_name),
         *_what_commits_wait_for(facts, sync=sync),
         *_safety_of_pages(facts),
@@ -149,7 +152,9 @@ def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[Findin
 # --- whether commits wait, and for what ---
 
 
-def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool) -> Iterator[Finding]:
+def _commits_wait(
+    facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool, is_starting: bool
+) -> Iterator[Finding]:
     """Check that synchronous_standby_names makes every commit wait for the DRaaS server and the files ``agents``.
 
     It also warns if commits wait for a standby of ours that is not connected.
@@ -184,7 +189,12 @@ def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool)
         yield Finding(
             "standby-names", Severity.OK, f"every commit waits for {' and '.join((us, *agents))}", subject=name
         )
-    if not streams:
+    if is_starting and not _confirms(facts, us):
+        cause = f"{Phrase.STARTING}, and waits for the stores"
+        yield Finding(f"standby-absent/{us}", Severity.WARNING, cause, START_HINT, "commits wait", subject="standby")
+        # An agent that has not confirmed yet needs the stores too.
+        listed = tuple(each for each in listed if each not in agents or not _streams(facts, each))
+    elif not streams:
         cause = f"every commit waits for {us}, which is not connected"
         effect = "commits hang until `threefold protect` runs"
         yield Finding(
@@ -219,7 +229,7 @@ def _listed_agents(facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...
             )
         elif not _confirms(facts, agent):
             cause = f"every commit waits for {agent}, which has not confirmed yet"
-            effect = "commits hang until its scan ends"
+            effect = "commits hang until its first scan is on two stores"
             yield Finding(f"standby-scanning/{agent}", Severity.WARNING, cause, consequence=effect, subject="standby")
 
 

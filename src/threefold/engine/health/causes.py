@@ -64,7 +64,7 @@ _SIGNS: Final = (
     (Origin.STORES, f"{Phrase.TOO_FEW_STORES}|{Phrase.TAKE_WRITES}|{Phrase.STORES_FULL}|{Phrase.NO_STATUS}"),
     (Origin.DATABASE, f"^primary:|{Phrase.CANNOT_QUERY}|{Phrase.NO_CONNECTION}|{Phrase.CANNOT_CONNECT}"),
     (Origin.LINE, r"^line-full:"),
-    (Origin.SERVICE, f"{Phrase.NO_SERVER}|{Phrase.STOPPED}|{Phrase.SILENT}"),
+    (Origin.SERVICE, f"{Phrase.NO_SERVER}|{Phrase.STOPPED}|{Phrase.SILENT}|{Phrase.STARTING}"),
     (Origin.SERVICE, rf"{Phrase.SERVER} (\({Phrase.PROCESS}|{Phrase.ENDED}|{Phrase.FAILED})"),
     (Origin.AGENT, rf"{Phrase.AGENT} \S+ {Phrase.NOT_CONNECTED}"),
     (Origin.SETTING, Phrase.NOT_LISTED),

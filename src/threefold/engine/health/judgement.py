@@ -100,6 +100,7 @@ class Core:
     upgrade: str = ""
     only: Finding | None = None
     held_back: Finding | None = None
+    is_starting: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,6 +240,7 @@ def _of_commits(core: Core, full_line: Sequence[Finding], setup: Setup) -> Asses
         snapshot_pending=core.snapshot_pending,
         upgrade=core.upgrade,
         has_spool=setup.has_spool,
+        is_starting=core.is_starting,
     )
     if not any(each.id == "stores" and each.severity is Severity.CRITICAL for each in found.reasons):
         found = _with(found, full_line)

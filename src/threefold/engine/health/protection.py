@@ -25,6 +25,7 @@ LEADER_SILENT_S: Final = 10.0
 _DAY_S: Final = 86400.0
 _EPOCH_BEGINS_S: Final = 5.0
 _UNTIL_ONE_RUNS: Final = ": commits wait until one runs"
+START_HINT: Final = "if this lasts, see its log and `threefold store status`"
 _VOTING: Final = frozenset({"voting", "behind"})
 
 
@@ -148,15 +149,19 @@ def assess(
     snapshot_pending: bool = False,
     upgrade: str = "",
     has_spool: bool = False,
+    is_starting: bool = False,
 ) -> Assessment:
     """Decide whether the database is protected, from what was seen of the primary, the leader and the stores.
 
     ``leader`` is None if no store has a beacon. ``snapshots`` is their number, or None if it is unknown.
     ``snapshot_pending`` means that the newest part of the log has no snapshot yet (beacon.py). ``upgrade`` is a text
     that says that an upgrade of PostgreSQL is in progress, or "". ``has_spool``: the settings allow a spool.
+    ``is_starting`` means that a DRaaS server runs on this machine, and does not lead yet.
     """
     begins = leader is not None and leader.begins_epoch
     found = [*_of_commits(commits, begins=begins), *_of_leader(leader, stores, commits), *_of_stores(leader, stores)]
+    if is_starting and (leader is None or not leader.lives):
+        found = list(_while_starting(found, commits))
     if _may_spool(leader, has_spool=has_spool):
         found = [_without_wait(each) if each.id in {"stores", "leader"} else each for each in found]
     if fence := _of_fence(leader):  # the hint to start a DRaaS server would mislead
@@ -208,6 +213,17 @@ def _may_spool(leader: LeaderSeen | None, *, has_spool: bool) -> bool:
 def _without_wait(reason: Finding) -> Finding:
     """Remove from a reason the conclusion that commits wait."""
     return replace(reason, cause=reason.cause.removeprefix(WAIT).removesuffix(_UNTIL_ONE_RUNS))
+
+
+def _while_starting(reasons: Iterable[Finding], commits: Commits) -> Iterator[Finding]:
+    """Name the start of a DRaaS server in place of its predecessor's end, and propose no further start."""
+    wait = WAIT if any(effect_of(each) is Effect.BLOCKED for each in commits.problems or ()) else ""
+    awaited = "the primary" if commits.problems is None else "the stores"
+    for each in reasons:
+        if each.id == "leader":
+            yield replace(each, cause=f"{wait}{Phrase.STARTING}, and waits for {awaited}", remedy=START_HINT)
+        else:
+            yield replace(each, remedy=START_HINT) if each.remedy == "threefold protect" else each
 
 
 def _of_fence(leader: LeaderSeen | None) -> Finding | None:

@@ -97,6 +97,7 @@ class Phrase:
     # The DRaaS server and the files agent
     NO_SERVER: Final = "no DRaaS server"
     STOPPED: Final = "the DRaaS server was stopped"
+    STARTING: Final = "the DRaaS server is starting"
     SILENT: Final = "the DRaaS server does not report"
     NOT_REPORTED: Final = "the DRaaS server has not reported"
     NOT_STREAMING: Final = "the DRaaS server is not streaming"

@@ -88,6 +88,7 @@ class ProtectionStatus:
     standing: StandingSeen = field(default_factory=StandingSeen)
     accepted: tuple[Finding, ...] = ()
     notes: tuple[Finding, ...] = ()
+    is_starting: bool = False  # a DRaaS server runs on this machine, and does not lead yet
     acceptable: tuple[Finding, ...] = ()  # see `Health`
 
     @property

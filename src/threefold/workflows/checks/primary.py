@@ -20,6 +20,7 @@ from threefold.engine.failover.preflight import check_cluster_site
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.process.start_mark import is_starting
 from threefold.storage.vault.chunk_store import Vault
 from threefold.workflows.checks.context import Context
 
@@ -66,6 +67,7 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
         snapshot_interval=interval,
         agents=tuple({each.standby for each in parts.settings.files}),
         awaited=primary.agents,
+        is_starting=is_starting(parts.settings.folder, parts.settings.system.name),
     )
     findings += judge_cluster(facts, sync=sync, us=primary.application_name, awaited=primary.agents)
     if facts.manager is not None:

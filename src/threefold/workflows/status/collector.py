@@ -38,6 +38,7 @@ from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine.run_queue import run_queue_wait_s
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.process.start_mark import is_starting
 from threefold.operations.monitoring.job_checks import JobRecords
 from threefold.operations.monitoring.site_faults import ask_archiver
 from threefold.operations.monitoring.store_access import StoreAccess
@@ -224,6 +225,8 @@ class _Queries:
         core, copy = Core(commits, seen, stores, await snapshots, pending, upgrading or ""), await source
         if _has_no_epoch(seen) and sites.active is not None and isinstance(primary, PrimaryAnswer):
             core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
+        # A server that is held back waits for older processes, and not for the stores.
+        core = replace(core, is_starting=not core.held_back and is_starting(self._settings.folder, system.name))
         findings = await checked if checked else ()
         history = await self._before_deadline(drills, None)
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
@@ -235,7 +238,7 @@ class _Queries:
             system.name, system.site, now, UNJUDGED, sites, stores, leader, seen, copy, drilled, damaged, files
         )
         status = replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
-        status = replace(status, stored_files=sizes, stored_sets=stored)
+        status = replace(status, stored_files=sizes, stored_sets=stored, is_starting=core.is_starting)
         status = concluded(status, core, [*findings, *archiver], found, self._settings, recognises=recognises)
         return with_standing(status, await standing)
 
