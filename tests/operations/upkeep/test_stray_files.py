@@ -25,7 +25,7 @@ from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.validation import entry_filter
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
-from threefold.storage.stores.store import Obstructed, Page, Unknown
+from threefold.storage.stores.store import Obstructed, Page, Unknown, Unreadable
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.manifest import snapshot_key
 
@@ -160,6 +160,13 @@ async def test_a_stray_takes_no_number_of_a_succession_while_a_store_is_lost(thi
         await chain.read()
     with pytest.raises(Unavailable, match=f"{SUCCESSION} is damaged on S1"):
         await chain.put(Succession(1))
+
+
+async def test_a_closed_folder_and_a_lost_store_leave_the_successions_unknown() -> None:
+    stores = {name: MemoryStore(name) for name in ("S1", "S2")}
+    stores["S1"].read = AsyncMock(return_value=Unreadable("permission denied"))
+    with pytest.raises(Unavailable, match=f"{SUCCESSION} is damaged on S1"):
+        await StoredChain(stores, KEYRING, CLOCK).read()
 
 
 @pytest.mark.parametrize("damaged_on", [["S1"], ["S1", "S2"]])

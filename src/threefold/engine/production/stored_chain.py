@@ -32,9 +32,7 @@ from threefold.storage.stores.store import ObjectStore
 
 _KIND: Final = "successions"
 _NUMBERS_AT_ONCE: Final = 3  # a single store can lack a record, and have the next one
-_LAST_COPY_HINT: Final = (
-    "bring the third store back; if it is lost, repair that file, or remove it if it is a stray file"
-)
+_LAST_COPY_HINT: Final = "bring back a store that is away, or else repair that file; remove it if it is a stray file"
 
 
 class StoredChain:
@@ -74,12 +72,19 @@ class StoredChain:
         try:
             body = await self._documents.read(_name(number), hurried=True)
         except DamagedOnOneStore as damage:
-            if await self._record(number + 1) is None:
+            if not await self._is_stored(number + 1):
                 raise Unavailable(f"{damage.message}, and no other voting store has it", hint=_LAST_COPY_HINT) from None
             return Succession(number)
         except Damaged:
             return Succession(number)
         return None if body is None else succession_from(json.loads(body))
+
+    async def _is_stored(self, number: int) -> bool:
+        """Decide whether a record certainly exists. In a closed folder, every number looks like a damaged copy."""
+        try:
+            return await self._documents.read(_name(number), hurried=True) is not None
+        except Damaged as damage:
+            return not isinstance(damage, DamagedOnOneStore)
 
 
 async def records_on(store: ObjectStore, keyring: Keyring) -> list[Succession]:

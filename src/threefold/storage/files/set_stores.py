@@ -349,7 +349,7 @@ class SetStores:
         enough, and only stores that vote are written to. An object that is not ``awaited`` leaves the line to commits.
 
         Without ``decided``, one store's stray file under the key is no answer, so the other two stores decide. Only
-        that wait has a time limit. It raises Unavailable, and the caller's next attempt uses another key.
+        that wait has a time limit. It raises Unavailable.
         """
         voters = decided is not None
         copies = OrderedCopies(self.stores.values(), key, body, awaited=awaited, prompt=self.prompt)
