@@ -119,14 +119,12 @@ async def with_way_back(refusal: ThreefoldError, settings: Settings) -> Threefol
     return refusal
 
 
-async def require_take_over(parts: Components) -> None:
-    """Raise Refused if an accepted primary is replaced, because no DRaaS server leads for it before a take-over."""
+async def missing_take_over(parts: Components) -> str:
+    """Return the command that a replaced primary needs before a DRaaS server leads for it, or "" if it needs none."""
     judgement = await judge_active_primary(parts)
     if judgement and judgement.standing.role is Role.REPLACED and not is_chosen(judgement.server, judgement.chain):
-        raise Refused(
-            "the cluster is accepted, but it stays unprotected: this server was replaced",
-            hint=f"take over, then repeat this command:\n  {_take_over_command(parts.settings)}",
-        )
+        return _take_over_command(parts.settings)
+    return ""
 
 
 async def judge_despite(

@@ -2,39 +2,27 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.support.postgres.cluster import cluster
 from tests.support.sites.protect_process import site
-from threefold.cli.upgrade import run as upgrade
 from threefold.engine.production.standing import Role, Server, Standing
 from threefold.engine.production.succession import next_choice
-from threefold.kernel.errors import Refused
 from threefold.workflows import production
 
 
 @pytest.mark.parametrize(
-    ("role", "is_chosen", "waits"),
-    [(Role.REPLACED, False, False), (Role.REPLACED, True, True), (Role.PRODUCTION, False, True)],
+    ("role", "is_chosen", "is_missing"),
+    [(Role.REPLACED, False, True), (Role.REPLACED, True, False), (Role.PRODUCTION, False, False)],
 )
-async def test_accept_names_the_take_over_instead_of_waiting(monkeypatch, role, is_chosen, waits) -> None:
+async def test_accept_can_name_the_take_over_for_which_it_waits(monkeypatch, role, is_chosen, is_missing) -> None:
     server = Server(1, 1, chosen_for=frozenset([next_choice(())] if is_chosen else []))
     judgement = Mock(standing=Standing(role), server=server, chain=())
     monkeypatch.setattr(production, "judge_active_primary", AsyncMock(return_value=judgement))
     monkeypatch.setattr(production, "deployment_of", lambda _: Mock(up_has_started=False))
-    for name in ("refuse_on_copy", "rules", "_supported", "_now", "Vault"):
-        monkeypatch.setattr(upgrade, name, MagicMock())
-    for name in ("situation_of", "_write", "until_recoverable"):
-        monkeypatch.setattr(upgrade, name, AsyncMock(return_value=MagicMock()))
-
-    with nullcontext() if waits else pytest.raises(Refused) as refusal:
-        await upgrade.accept(MagicMock(back=True, no_wait=False))
-    assert upgrade._write.called
-    assert upgrade.until_recoverable.called == waits
-    assert waits or "threefold protect --take-over" in refusal.value.hint
+    assert ("threefold protect --take-over" in await production.missing_take_over(Mock())) == is_missing
 
 
 @pytest.mark.slow

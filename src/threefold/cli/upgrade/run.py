@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from rich.markup import escape
+
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.guard import refuse_on_copy
 from threefold.assembly.bootstrap.upgrade import situation_of
@@ -21,7 +23,7 @@ from threefold.operations.upgrade.situation import Stage
 from threefold.operations.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE, WITHOUT_WAIT
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.vault.chunk_store import Vault
-from threefold.workflows.production import require_take_over
+from threefold.workflows.production import missing_take_over
 
 _FINISH_TIMEOUT_S: Final = 45.0
 _FINISH_POLL_S: Final = 1.0
@@ -72,9 +74,10 @@ async def accept(given: AcceptOptions) -> None:
             if effect_of(problem) is Effect.UNCONFIRMED:
                 output.warn(f"{problem.text}; hint: {problem.remedy}")
         part = seen.stored.part + 1 if notice.ends(seen.stored.part) else seen.stored.part
+        if waits and (command := await missing_take_over(parts)):
+            output.warn(escape(f"this replaced server stays unprotected until it takes over\nhint: {command}"))
         with output.progress() as progress:
             if waits:
-                await require_take_over(parts)
                 vault = Vault(parts.stores, parts.keyring, parts.clock)
                 await until_recoverable(vault, primary.system_identifier, part, progress)
     state = "can be recovered from the stores" if waits else "is unprotected until its first snapshot"
