@@ -54,3 +54,4 @@ async def test_a_store_that_was_set_back_does_not_hide_a_lost_log(monkeypatch: p
     found = (await check_log({}, None, None, None, None)).finding
     assert (found.id, found.severity) == ("data-lost/log", Severity.CRITICAL)
     assert "store S1 lacks data" in found.cause
+    assert found.remedy.startswith("first bring back")

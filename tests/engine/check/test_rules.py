@@ -257,6 +257,4 @@ def test_other_problems_are_reported_with_a_remedy(facts: Facts, name: str, leve
 def test_a_starting_server_is_named_in_place_of_the_agents_scan(ours: tuple[StandbyFacts, ...]) -> None:
     facts = replace(with_settings(synchronous_standby_names=BOTH), standbys=(*ours, replace(AGENT, confirms=False)))
     findings = judge(facts, sync=True, application_name="threefold", awaited=("threefold_files",), is_starting=True)
-    assert [each.cause for each in findings if each.is_fault] == [
-        "the DRaaS server is starting, and waits for the stores"
-    ]
+    assert [each.cause for each in findings if each.is_fault] == ["the DRaaS server is starting, and does not lead yet"]

@@ -142,7 +142,7 @@ def test_a_starting_server_is_the_cause_and_needs_no_further_start(former: Leade
     core = Core(commits(), former, STORES, is_starting=True)
     found = judge(core, Surroundings(Setup(protect="threefold up dr"))).whole
     (event,) = events_of(found.reasons)
-    assert event.cause.text == "commits wait: the DRaaS server is starting, and waits for the stores"
+    assert event.cause.text == "commits wait: the DRaaS server is starting, and does not lead yet"
     assert found.nobody_can_save
     assert "threefold up dr" not in {each.remedy for each in found.reasons}
 

@@ -227,7 +227,7 @@ async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.C
 async def test_a_server_that_waits_for_the_stores_at_its_start_has_not_ended(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    starting = "is starting, and waits for the stores"
+    starting = "is starting, and does not lead yet"
     async with site() as env:
         status_command, first = StatusCommand(env, capsys), await env.protect()
         await env.sync()

@@ -82,8 +82,7 @@ async def check_log(
         cause = "a store is being replaced: check the log again when that is finished"
         return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))
     except ThreefoldError as error:
-        failure = _of_failed_read(error)
-        return LogCheck(replace(failure, cause="; ".join([failure.cause, *_rollback_causes(rolled_back)])))
+        return LogCheck(_with_rollbacks(_of_failed_read(error), rolled_back))
     with suppress(ThreefoldError):
         judgement = await judge_primary(primary, stores, keyring, clock) if decision else None
         if judgement and judgement.standing.needs_person and not is_chosen(judgement.server, judgement.chain):
@@ -122,6 +121,14 @@ async def held_back(
 def _rollback_causes(rolled_back: Mapping[str, str]) -> list[str]:
     """Describe each store that was set back to an older state."""
     return [f"store {name} lacks data: {reason}" for name, reason in sorted(rolled_back.items())]
+
+
+def _with_rollbacks(failure: Finding, rolled_back: Mapping[str, str]) -> Finding:
+    """Add the stores that were set back to a failed read. A store that is away may have what they lack."""
+    if not rolled_back:
+        return failure
+    cause = "; ".join([failure.cause, *_rollback_causes(rolled_back)])
+    return replace(failure, cause=cause, remedy=f"first bring back any store that is away\n{failure.remedy}".strip())
 
 
 def _of_failed_read(error: ThreefoldError) -> Finding:

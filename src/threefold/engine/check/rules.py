@@ -190,7 +190,7 @@ def _commits_wait(
             "standby-names", Severity.OK, f"every commit waits for {' and '.join((us, *agents))}", subject=name
         )
     if is_starting and not _confirms(facts, us):
-        cause = f"{Phrase.STARTING}, and waits for the stores"
+        cause = f"{Phrase.STARTING}, and does not lead yet"
         yield Finding(f"standby-absent/{us}", Severity.WARNING, cause, START_HINT, "commits wait", subject="standby")
         # An agent that has not confirmed yet needs the stores too.
         listed = tuple(each for each in listed if each not in agents or not _streams(facts, each))

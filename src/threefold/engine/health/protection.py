@@ -218,10 +218,9 @@ def _without_wait(reason: Finding) -> Finding:
 def _while_starting(reasons: Iterable[Finding], commits: Commits) -> Iterator[Finding]:
     """Name the start of a DRaaS server in place of its predecessor's end, and propose no further start."""
     wait = WAIT if any(effect_of(each) is Effect.BLOCKED for each in commits.problems or ()) else ""
-    awaited = "the primary" if commits.problems is None else "the stores"
     for each in reasons:
         if each.id == "leader":
-            yield replace(each, cause=f"{wait}{Phrase.STARTING}, and waits for {awaited}", remedy=START_HINT)
+            yield replace(each, cause=f"{wait}{Phrase.STARTING}, and does not lead yet", remedy=START_HINT)
         else:
             yield replace(each, remedy=START_HINT) if each.remedy == "threefold protect" else each
 

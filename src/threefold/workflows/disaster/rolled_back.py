@@ -35,7 +35,7 @@ async def _trusted(parts: Components, *, is_latest: bool) -> tuple[Components, l
         statuses = await read_voters(parts.stores, parts.keyring, parts.clock)
     except Unavailable:
         reason = "the stores were too slow to show whether one was set back to an older state"
-        return parts, [_doubt(reason)] if is_latest else []
+        return parts, [_doubt(reason) if is_latest else reason]
     if not statuses.rolled_back:
         return parts, []
 
