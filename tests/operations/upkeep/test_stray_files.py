@@ -135,6 +135,14 @@ async def test_a_period_on_one_store_counts_although_it_cannot_be_read(system, a
     assert (await list_declarations(system.stores, KEYRING)).active() == [PERIOD]
 
 
+async def test_a_scrub_without_one_store_calls_no_stray_file_a_lost_document(system) -> None:
+    system.stores["S1"].objects["documents/plans/README.txt"] = b"stray" * 99
+    system.stores["S3"].read = AsyncMock(return_value=Unknown("away"))
+    report = await scrub(system)
+    assert (report.lost, report.unmended, list(report.away)) == ([], [], ["S3"])
+    assert "documents/plans/README.txt on S1" in report.notes[-1]
+
+
 async def test_a_succession_is_stored_and_found_beside_a_stray_with_its_number() -> None:
     stores = {name: MemoryStore(name) for name in NAMES}
     stores["S1"].objects[SUCCESSION] = b"stray" * 99

@@ -24,7 +24,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.majority import QUORUM
+from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.network.rate_limit import RateLimit
 from threefold.kernel.output.progress import Progress
 from threefold.operations.upkeep.file_sets import NeededFiles
@@ -312,9 +312,15 @@ class Scrub:
             return False
         at = position_of(seen.key) if seen.key.startswith(f"{object_keys.LOG}/") else None
         is_entry = at is not None and (self._facts is None or self._facts.counts(*at))
-        if is_entry or seen.key in self._must_exist or not await is_stray(self._stores.values(), seen.key):
+        if is_entry or seen.key in self._must_exist:
             return False
-        self._notes.append(f"{seen.key} on {min(seen.sizes)} is ignored: it is not intact, and no other store has it")
+        if await is_stray(self._stores.values(), seen.key):
+            why = "no other store has it"
+        elif kind_of(seen.key).may_grow and len(self._stores.keys() - self._record.away.keys()) < STORES:
+            why = "only a scrub with all stores can tell it from a stray file"  # any name is possible there
+        else:
+            return False
+        self._notes.append(f"{seen.key} on {min(seen.sizes)} is ignored: it is not intact, and {why}")
         return True
 
     def _note_segments(self, batch: Sequence[ListedCopies], found: Sequence[Sequence[Defect]]) -> None:
