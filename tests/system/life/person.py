@@ -383,7 +383,7 @@ class Person:
         switch_steps.fail_back(self._world, self._world.sites[self._before.production], site)
 
     def upgrade(self, site: Site) -> None:
-        """Installs the build under test on all machines, and restarts the stores and production."""
+        """Installs the build under test on all machines, restarts the stores and production, and retires the rest."""
         world = self._world
         for each in (*world.members, *world.sites.values()):
             each.machine.commit = world.software.commit
@@ -392,6 +392,11 @@ class Person:
                 store.stop()
                 store.start()
         site.restart_up()
+        found = site.threefold("upgrade check").result()["threefold"]
+        old = set().union(*found["held_back"].values())
+        for each in found["processes"]:
+            if each["name"] in old and each["host"] not in {None, site.machine.name}:
+                site.threefold(f"upgrade forget {each['name']} --force").result()
 
     def _change(self) -> None:
         world, verb = self._world, self._step.verb
