@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.plain_output import lapses
-from threefold.cli.recover.result import earlier_run_lines, earlier_run_warnings
+from threefold.cli.recover.result import earlier_run_lines
 from threefold.engine.recover.folder.marker import Marker
 from threefold.engine.recover.plan.targets import Latest, Time
 from threefold.engine.recover.point.doubts import single_store_note
@@ -97,9 +97,3 @@ def test_a_continued_recovery_repeats_the_warnings_of_the_earlier_run() -> None:
     lines = earlier_run_lines(Marker(index_warnings=["duplicates in users_pkey"], verdict={"loss": "None is lost."}))
     assert lines == ["[yellow]Warning:[/] duplicates in users_pkey", "", "None is lost."]
     assert "threefold list" in earlier_run_lines(Marker())[-1]
-
-
-@pytest.mark.parametrize("is_warning", [False, True])
-def test_the_json_of_a_continued_recovery_has_those_warnings_too(is_warning: bool) -> None:
-    marker = Marker(index_warnings=["duplicates in users_pkey"], verdict={"loss": "loss", "is_warning": is_warning})
-    assert earlier_run_warnings(marker) == ["duplicates in users_pkey", *["loss"] * is_warning]

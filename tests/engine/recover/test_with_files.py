@@ -165,7 +165,10 @@ async def test_an_interrupted_recovery_notices_that_the_log_has_gone_on(is_used:
         error = json.loads(printed.splitlines()[-1])
         assert "the log has gone on" in error["error"]
         assert ("files_only" in printed, "--reuse" in error["hint"]) == (is_used, not is_used)
-        if not is_used:
+        if is_used:
+            (note,) = json.loads(next(line for line in printed.splitlines() if "files_only" in line))["notes"]
+            assert "none is lost" in note, "the earlier run's statement about a loss is repeated"
+        else:
             assert await recovered.sql("SELECT n FROM uploads") == []
             await recovered.server.stop("fast")
             await _printed(here, *shlex.split(error["hint"].partition("then: threefold ")[2]))

@@ -12,6 +12,7 @@ from threefold.cli.recover.early_start import EarlyStart
 from threefold.cli.recover.files import FilesOutcome, files_recovery
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.report import files_report, without_markup
+from threefold.cli.recover.result import earlier_run_lines
 from threefold.cli.recover.superuser import reading_superuser
 from threefold.engine.recover.files.file_sets import FilesRequest
 from threefold.engine.recover.folder.marker import read_marker
@@ -46,7 +47,7 @@ async def _restore_remaining(
     For an unused and outdated recovery, this raises Refused instead: the result would invite the user to work with it.
     """
     folder = wanted.data_dir.absolute()
-    earlier = read_marker(folder)
+    earlier = earlier_run_lines(read_marker(folder))
     async with (
         files_recovery(parts, wanted, given.from_store, later=given.files_later) as recover_files,
         reading_superuser(parts, given.from_store) as superuser,

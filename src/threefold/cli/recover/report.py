@@ -19,18 +19,9 @@ from threefold.cli.recover.early_start import Report
 from threefold.cli.recover.files import FilesOutcome
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
-from threefold.cli.recover.result import (
-    database_lines,
-    details,
-    earlier_run_lines,
-    earlier_run_warnings,
-    facts,
-    loss_lines,
-    successor_line,
-)
+from threefold.cli.recover.result import database_lines, details, facts, loss_lines, successor_line
 from threefold.cli.shared.terminal import Terminal
 from threefold.engine.files.restoring.hold import on_lines
-from threefold.engine.recover.folder.marker import Marker
 from threefold.engine.recover.machine.clusters import debian_clusters
 from threefold.engine.recover.request import RecoveryResult
 from threefold.setup.from_stores.successor import has_source, is_recovered
@@ -157,9 +148,9 @@ def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: Fil
 
 
 def files_report(
-    given: RecoverOptions, folder: Path, earlier: Marker, superuser: Callable[[], str], files: FilesOutcome
+    given: RecoverOptions, folder: Path, earlier: list[str], superuser: Callable[[], str], files: FilesOutcome
 ) -> Report:
-    """Return the result of a run that has restored only the files. ``earlier`` is the marker of the earlier run."""
+    """Return the result of a run that has restored only the files. ``earlier`` has the warnings of the earlier run."""
     boot = present_boot(given, folder) if given.production else None
     steps: list[str] = []
     lines = [f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started."]
@@ -167,14 +158,14 @@ def files_report(
         steps = boot.steps() + protection_steps(given.settings, given.config, files, superuser())
         lines += boot.statements()
     lines += files.lines()
-    lines += earlier_run_lines(earlier)
+    lines += earlier
     if steps:
         lines.append("Skip what you have done since the earlier run; `threefold status` shows the protection.")
         lines += map(on_lines, steps)
     fields = {
         "into": folder,
         "files_only": True,
-        "notes": earlier_run_warnings(earlier),
+        "notes": without_markup([line for line in earlier if line]),
         "files": files.facts(),
         "boot": boot.facts() if boot else None,
         "next_steps": without_markup(steps),

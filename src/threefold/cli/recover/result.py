@@ -135,12 +135,6 @@ def earlier_run_lines(marker: Marker) -> list[str]:
     return [*warnings, *loss_lines(verdict)]
 
 
-def earlier_run_warnings(marker: Marker) -> list[str]:
-    """Return the warnings among the `earlier_run_lines`, for JSON."""
-    verdict = Verdict(**marker.verdict or {})
-    return [*marker.index_warnings, verdict.loss] if verdict.is_warning else marker.index_warnings
-
-
 def successor_line(done: RecoveryResult, *, is_named: bool) -> str:
     """Introduce the next steps of a successor. ``is_named``: [system] dsn already names it."""
     needs_dsn = done.promoted and not (done.manager or is_named)
