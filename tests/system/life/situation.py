@@ -182,7 +182,7 @@ class Situation:
             "snapshot": leads or (is_beside and site.online),
             "prune": leads or ((is_beside or site.role is Role.RIVAL) and site.online),
             "scrub": leads and not self.troubles,
-            "drill": leads,
+            "drill": leads and (site.paired or not self._paired),  # a standby reports its lost partner as a disaster
             "undo": leads,
             "cut": not site.cut and (leads or site.role in {Role.REPLACED, Role.COPY}),
             "lose_slot": is_production and site.running and site.cut and self.limited,
