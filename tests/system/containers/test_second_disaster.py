@@ -244,9 +244,11 @@ async def test_the_recommended_stores_keep_every_confirmed_attachment_through_tw
     await uploads.check(office, uploads.confirmed)
     async with uploads.load(**_LOAD):
         sheet = await asyncio.to_thread(_replace_store, company, second)
+        before = second.journal()
         await _boot_and_confirm_nothing(first)
         await uploads.progress(20)
-        assert _status(second, _RECOVERED)["protected"]
+        await asyncio.to_thread(_until_three_stores_protect, second, _RECOVERED)
+        assert "work goes on unprotected" not in second.journal().removeprefix(before)
     podman("kill", company.rented["one"].name)  # so the recovery needs the new store
 
     office.machine = _recover(company, "third", key, sheet, lost="one")
