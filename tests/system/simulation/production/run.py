@@ -181,5 +181,12 @@ class ProductionRun:
             self._rng.choice([each.switch_off, each.stop_postgres])()
         await self.advance(LONGEST_DELAY_S + _ELECTION_S)
         recovered = await sites.recover(earlier=self._rng.choice([0, 2]), without=self._rng.choice(NAMES))
-        await self.expect_production(sites.boot(recovered), "disaster")
+        try:
+            await self.expect_production(sites.boot(recovered), "disaster")
+        except Violation:
+            # Such a beacon looks like life after the recovery, so a person decides.
+            if self.checker.violations or not await sites.has_missed_a_beacon(recovered):
+                raise
+            await sites.choose(recovered)
+            await self.expect_production(recovered, "take-over")
         await self.expect_undisturbed(recovered, *lost)

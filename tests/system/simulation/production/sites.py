@@ -97,6 +97,11 @@ class Sites:
         wal = found.whole[: len(found.whole) - earlier]
         return self.add(Disk(frozenset({server}), wal, timeline, origin), f"recovered with {origin}")
 
+    async def has_missed_a_beacon(self, recovered: Machine) -> bool:
+        """Decide whether the store that a recovery has lacked is the only one with the leader's last beacon."""
+        leader = await read_leader(Line(self.stores).stores, KEYRING)
+        return leader is not None and sequence(leader) > recovered.disk.origin.beacon and leader.host != recovered.name
+
     async def choose(self, machine: Machine) -> None:
         """Do what `up --take-over` does. Raises Unavailable."""
         judgement = await judge_primary(machine.address, machine.line.stores, KEYRING, self.clock)
