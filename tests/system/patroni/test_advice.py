@@ -87,7 +87,8 @@ async def test_the_recovery_site_takes_over_only_when_the_whole_cluster_is_lost(
             assert "omits" not in await _printed(here, "check")
             here.replicas[0].kill_patroni()  # its PostgreSQL runs on, and is never promoted
             here.primary.kill()
-            await agent.wait_for_output("is a standby")
+            # The log has only the first diagnosis, which may be that the primary has ended.
+            await until(lambda: says("is a standby"), "diagnosis", output=lambda: agent.output)
             await observe(10)
             here.replicas[0].kill()
             await until(lambda: says("has 60 s to promote a node"), "grace period", output=lambda: agent.output)
