@@ -26,6 +26,7 @@ from threefold.engine.health.applications import Application, presets
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.local_files import UP_LOCK
 from threefold.setup.from_stores import disks
 from threefold.setup.from_stores.folder import draft_of, write_folder
 from threefold.setup.from_stores.given import given_stores
@@ -211,7 +212,10 @@ def test_a_recovery_changes_the_dsn_until_up_has_run(tmp_path: Path, listen: str
     point_at_recovered(settings, config := tmp_path / "dr/threefold.toml", tmp_path)
     assert set(load(config).system.dsn.split()) == {f"host={host}", "port=5433", "user=threefold", "dbname=shop"}
     remove_mark(settings)
-    assert not may_lack_password(settings)
+    assert point_at_recovered(settings, config, tmp_path) == ""
+    assert not may_lack_password(settings), "only `up` would delete the mark"
+    (settings.folder / UP_LOCK).parent.mkdir(exist_ok=True)
+    (settings.folder / UP_LOCK).touch()
     assert point_at_recovered(settings, config, tmp_path) == ""
     assert may_lack_password(settings)
     remove_mark(settings)

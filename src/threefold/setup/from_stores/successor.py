@@ -71,11 +71,12 @@ def remove_mark(settings: Settings) -> None:
 def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
     """Make the settings name the server that runs in ``data_dir``, and return its dsn. "": they are unchanged.
 
-    A folder that has protected a database before keeps its dsn, and only gets the mark for `may_lack_password`.
+    An older folder keeps its dsn. If `up` has run there, it gets the mark for `may_lack_password`.
     """
     if not is_new(settings):
         with suppress(OSError):
-            (settings.folder / local_files.RECOVERED).touch()
+            if (settings.folder / local_files.UP_LOCK).exists():
+                (settings.folder / local_files.RECOVERED).touch()
         return ""
     try:
         server = read_pid_file(data_dir)
