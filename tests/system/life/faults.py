@@ -19,7 +19,7 @@ FAULTS = [
         _ONE_STORE,
         name="one store suffices for a commit",
         test="disaster-during-commits",
-        fails_with="recovery: .*commits .* are missing",
+        fails_with="recovery: (.*commits .* are missing|.*protected commits are lost)",
     ),
     replace(
         _ONE_STORE,
