@@ -317,7 +317,7 @@ class Scrub:
         if await is_stray(self._stores.values(), seen.key):
             why = "no other store has it"
         elif kind_of(seen.key).may_grow and len(self._stores.keys() - self._record.away.keys()) < STORES:
-            why = "only a scrub with all stores can tell it from a stray file"  # any name is possible there
+            why = "only a scrub with all stores shows whether it is a stray file"  # any name is possible there
         else:
             return False
         self._notes.append(f"{seen.key} on {min(seen.sizes)} is ignored: it is not intact, and {why}")
