@@ -26,14 +26,19 @@ from threefold.engine.health.applications import Application, presets
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.local_files import UP_LOCK
 from threefold.setup.from_stores import disks
 from threefold.setup.from_stores.folder import draft_of, write_folder
 from threefold.setup.from_stores.given import given_stores
 from threefold.setup.from_stores.members import members_of, voters_among
 from threefold.setup.from_stores.reading import Promotion, Reading, _promotion
 from threefold.setup.from_stores.review import GROUPS, HARMLESS, WHOLE_SECTIONS
-from threefold.setup.from_stores.successor import may_lack_password, point_at_recovered, remove_mark, replace_switch
+from threefold.setup.from_stores.successor import (
+    mark_recovered,
+    may_lack_password,
+    point_at_recovered,
+    remove_mark,
+    replace_switch,
+)
 from threefold.setup.init_database.dialogue import Dialogue
 from threefold.storage.quorum.announcements import encode_announcement
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
@@ -213,10 +218,8 @@ def test_a_recovery_changes_the_dsn_until_up_has_run(tmp_path: Path, listen: str
     assert set(load(config).system.dsn.split()) == {f"host={host}", "port=5433", "user=threefold", "dbname=shop"}
     remove_mark(settings)
     assert point_at_recovered(settings, config, tmp_path) == ""
-    assert not may_lack_password(settings), "only `up` would delete the mark"
-    (settings.folder / UP_LOCK).parent.mkdir(exist_ok=True)
-    (settings.folder / UP_LOCK).touch()
-    assert point_at_recovered(settings, config, tmp_path) == ""
+    assert not may_lack_password(settings)
+    mark_recovered(settings)
     assert may_lack_password(settings)
     remove_mark(settings)
     assert not may_lack_password(settings)

@@ -33,7 +33,8 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.output.progress import Progress
-from threefold.setup.from_stores.successor import has_source, point_at_recovered, replace_switch
+from threefold.setup.from_stores.successor import has_source, mark_recovered, point_at_recovered, replace_switch
+from threefold.workflows.deployment_reader import deployment_of
 from threefold.workflows.disaster.recovery import protected_server
 from threefold.workflows.disaster.rolled_back import without_rolled_back
 from threefold.workflows.disaster.takeover_checks import refuse_during_switch, refuse_unless_lost
@@ -156,6 +157,8 @@ async def _point_settings_at(given: RecoverOptions, parts: Components, folder: P
     """Make the settings name the recovered server, and the last fail-over that it replaces."""
     dsn = point_at_recovered(given.settings, given.config, folder)
     if not dsn:
+        if deployment_of(given.settings).up_has_started:
+            mark_recovered(given.settings)
         return
     progress.note(Detail(f"[system] dsn now names the recovered server: {dsn}"))
     if given.from_store:

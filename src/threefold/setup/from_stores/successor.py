@@ -42,6 +42,12 @@ def is_recovered(settings: Settings) -> bool:
     return False
 
 
+def mark_recovered(settings: Settings) -> None:
+    """Tell the next `up` in an older folder that a server was recovered with it."""
+    with suppress(OSError):
+        (settings.folder / local_files.RECOVERED).touch()
+
+
 def may_lack_password(settings: Settings) -> bool:
     """Whether a server was recovered with an older folder, and `up` has not logged in to it yet."""
     return (settings.folder / local_files.RECOVERED).exists()
@@ -69,14 +75,8 @@ def remove_mark(settings: Settings) -> None:
 
 
 def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
-    """Make the settings name the server that runs in ``data_dir``, and return its dsn. "": they are unchanged.
-
-    An older folder keeps its dsn. If `up` has run there, it gets the mark for `may_lack_password`.
-    """
+    """Make the settings name the server that runs in ``data_dir``, and return its dsn. "": nothing was changed."""
     if not is_new(settings):
-        with suppress(OSError):
-            if (settings.folder / local_files.UP_LOCK).exists():
-                (settings.folder / local_files.RECOVERED).touch()
         return ""
     try:
         server = read_pid_file(data_dir)
