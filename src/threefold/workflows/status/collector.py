@@ -225,7 +225,7 @@ class _Queries:
         core, copy = Core(commits, seen, stores, await snapshots, pending, upgrading or ""), await source
         if _has_no_epoch(seen) and sites.active is not None and isinstance(primary, PrimaryAnswer):
             core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
-        # A server that is held back waits for older processes, and not for the stores.
+        # A server that is held back has its own finding, which names the older processes.
         core = replace(core, is_starting=not core.held_back and is_starting(self._settings.folder, system.name))
         findings = await checked if checked else ()
         history = await self._before_deadline(drills, None)
