@@ -65,7 +65,7 @@ test-all: compile patroni  ## run every test, as root, as a release needs; it re
 test-plan: $(STAMP)  ## show what CI runs for this commit, and how long that takes; CI_BASE=origin/main
 	@$(BIN)/python -m tools.suite plan
 
-test-slow: patroni  ## run the slow tests of an area: PYTEST=tests/engine/guard; all of them take hours
+test-slow: patroni  ## run the slow tests of an area: PYTEST=tests/protect/guard; all of them take hours
 	@$(TESTS) $(BY_FILE) --split-long-files -m "slow and not (scenarios or podman or soak)" $(PYTEST)
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some

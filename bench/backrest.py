@@ -31,8 +31,8 @@ from bench import backrest_data, pgbackrest
 from bench.child import ProcessResult, run
 from bench.rig import SERVER_SETTINGS, STORES, Rig
 from bench.timeline import Timeline
+from threefold.host.init.create import free_ports
 from threefold.postgres.server.process import Server
-from threefold.setup.create import free_ports
 
 _VICTIM: Final = "S3"
 _SETTINGS: Final = {"archive_mode": "on"}

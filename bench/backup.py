@@ -14,7 +14,7 @@ from typing import Any
 import psutil
 
 from bench.rig import Rig
-from threefold.setup.home import REPLICATION_USER
+from threefold.settings.home import REPLICATION_USER
 
 
 def compare(rig: Rig) -> dict[str, Any]:

@@ -30,10 +30,10 @@ from typing import Final
 import psycopg
 
 from bench.counted_stack import CountedStack, Requests, usd_a_year, writes_in
+from threefold.host.init.create import Ports, create_home, free_ports
+from threefold.host.up.restarts import RestartCallbacks
 from threefold.kernel.clock import SystemClock
-from threefold.setup.create import Ports, create_home, free_ports
-from threefold.setup.home import Home
-from threefold.supervisor.restarts import RestartCallbacks
+from threefold.settings.home import Home
 
 _CLIENTS: Final = 8
 _RELAY_HOST: Final = "127.0.0.1"

@@ -9,11 +9,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.host.up.processes import Child, start
+from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.setup.home import Home
-from threefold.supervisor.processes import Child, start
-from threefold.supervisor.stack import Stack
+from threefold.settings.home import Home
 
 _USD_A_MILLION: Final = {"read": 0.4, "write": 5.0, "list": 5.0}  # AWS S3 Standard
 _YEAR_S: Final = 365 * 86400

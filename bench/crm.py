@@ -32,7 +32,7 @@ from tests.support.crm.edge_client import Client
 from bench import crm_data, crm_load, crm_requests
 from bench.crm_data import Size
 from bench.rig import Rig
-from threefold.setup.create import free_ports
+from threefold.host.init.create import free_ports
 
 LARGE: Final = 1_000_000
 SMALL: Final = 10_000

@@ -23,8 +23,6 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.operations.integrity.daily_check import check_for_damage
-from threefold.operations.upkeep.spot_check import SpotCheck
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
@@ -32,6 +30,8 @@ from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.opening import open_store
 from threefold.storage.vault.chunk_store import Vault
+from threefold.upkeep.lost_data.daily_check import check_for_damage
+from threefold.upkeep.scrub.spot_check import SpotCheck
 
 _KEYRING: Final = Keyring(bytes(range(32)))
 _CLOCK: Final = SystemClock()

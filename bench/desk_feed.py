@@ -14,7 +14,7 @@ import psycopg
 from tests.support.docs.terminal import UP, Terminal, terminal
 from tests.support.ports import free_port
 
-from threefold.setup.home import Home
+from threefold.settings.home import Home
 
 FILL = """
     INSERT INTO crm.accounts (id, name, city, country)

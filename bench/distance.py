@@ -14,7 +14,7 @@ from typing import Any, Final
 from bench.commit import Run, measure, middle
 from bench.network import relay
 from bench.rig import RECEIVERS, STORES, Rig
-from threefold.setup.create import free_ports
+from threefold.host.init.create import free_ports
 
 ROUND_TRIP_S: Final = 0.02
 CLIENTS: Final = (1, 8, 32, 128)

@@ -38,13 +38,13 @@ from psycopg.conninfo import make_conninfo
 
 from bench.machine import machine
 from bench.prepared import restore_prepared
-from threefold.assembly.bootstrap.components import Components, journal_of, open_parts
-from threefold.engine.failover.agent_beacon import read_agent
+from threefold.features.failover.agent_beacon import read_agent
+from threefold.host.init.create import create_home, random_ports
+from threefold.host.up.stack import Stack
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.postgres.server.process import Server
-from threefold.setup.create import create_home, random_ports
-from threefold.setup.home import Home
-from threefold.supervisor.stack import Stack
+from threefold.settings.components import Components, journal_of, open_parts
+from threefold.settings.home import Home
 
 _READY_S: Final = 600.0
 _BACK_S: Final = 600.0

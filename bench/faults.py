@@ -17,7 +17,7 @@ from typing import Any, Final
 from bench.commit import Run, measure, middle
 from bench.network import Host, missing_requirement, relay, separate_host
 from bench.rig import Rig
-from threefold.setup.create import free_ports
+from threefold.host.init.create import free_ports
 
 _VICTIM: Final = "S3"
 CLIENTS: Final = 8

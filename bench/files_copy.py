@@ -26,8 +26,8 @@ from bench.files_agent import SET, Agent, medians
 from bench.files_bounds import bare_restore
 from bench.machine import drop_page_cache
 from bench.rig import STORES, Rig
+from threefold.host.init.create import BUCKET
 from threefold.kernel.errors import NotFound
-from threefold.setup.create import BUCKET
 
 _RESTORED: Final = "restored-"  # the names of the targets begin with it
 _RESTIC_PACKAGE: Final = "restic=0.18.1"

@@ -24,7 +24,7 @@ from bench.files_agent import Agent
 from bench.files_copy import _sizes
 from bench.machine import drop_page_cache
 from bench.rig import STORES, Rig
-from threefold.setup.create import free_ports
+from threefold.host.init.create import free_ports
 
 
 def until_start(folder: Path | None, files: int, megabytes: float, scale: int, rounds: int) -> dict[str, Figures]:

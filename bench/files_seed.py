@@ -14,10 +14,10 @@ from itertools import islice
 
 from bench.files_agent import SET, Agent
 from bench.rig import Rig
-from threefold.assembly.bootstrap.components import open_parts
-from threefold.engine.files.sources.changes import WAIT_FILES
-from threefold.engine.files.sources.folder import Folder
-from threefold.engine.files.sources.source import Stat
+from threefold.protect.files.sources.changes import WAIT_FILES
+from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.source import Stat
+from threefold.settings.components import open_parts
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
 from threefold.storage.files.objects import Entry

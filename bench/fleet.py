@@ -16,7 +16,7 @@ import psycopg
 
 from bench.rig import STORES, Rig
 from threefold.postgres.server.process import Server
-from threefold.setup.home import SUPERUSER
+from threefold.settings.home import SUPERUSER
 
 _SMALL: Final = {
     "shared_buffers": "8MB",

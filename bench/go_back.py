@@ -21,8 +21,8 @@ from statistics import median
 from bench import backrest_data, pgbackrest
 from bench.child import run
 from bench.rig import SERVER_SETTINGS, Rig
+from threefold.host.init.create import free_ports
 from threefold.postgres.server.process import Server
-from threefold.setup.create import free_ports
 
 _MB = 1e6
 _COUNTING = str(Path(__file__).with_name("counting_command.py"))

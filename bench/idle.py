@@ -26,12 +26,12 @@ from typing import Final
 import psycopg
 
 from bench.counted_stack import CountedStack, Requests, usd_a_year, writes_in
+from threefold.host.init.create import create_home, random_ports
+from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.setup.create import create_home, random_ports
-from threefold.setup.home import Home
-from threefold.supervisor.restarts import RestartCallbacks
-from threefold.supervisor.stack import Stack
+from threefold.settings.home import Home
 
 SETUPS: Final = ("cold", "existing", "trial", "warm")
 _STORES: Final = 3

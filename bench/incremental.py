@@ -20,8 +20,8 @@ import psutil
 from bench import backrest_data
 from bench.child import ProcessResult, run
 from bench.rig import STORES, Rig
-from threefold.setup.create import free_ports
-from threefold.setup.home import REPLICATION_USER
+from threefold.host.init.create import free_ports
+from threefold.settings.home import REPLICATION_USER
 
 _SETTINGS: Final = {"summarize_wal": "on", "max_wal_size": "1GB"}
 _CHANGES: Final = ("adjacent", "scattered")

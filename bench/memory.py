@@ -32,11 +32,11 @@ import psycopg
 
 from bench.machine import machine
 from bench.small_machine import NoCgroupError, Peaks, SmallMachine
+from threefold.host.init.create import free_ports
 from threefold.kernel.machine.snapshot_memory import MIN_LIMIT_BYTES
 from threefold.kernel.process.child_process import python_command
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
-from threefold.setup.create import free_ports
 
 _SECRET: Final = "a passphrase only for a benchmark"
 _STORES: Final = ("S1", "S2", "S3")

@@ -30,14 +30,14 @@ import psycopg
 
 from bench import short_days
 from bench.month_figures import Sample, Trend, take_sample, trends
+from threefold.host.init.create import free_ports
+from threefold.host.up.processes import Child, start, wait_until_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
-from threefold.setup.create import free_ports
-from threefold.setup.home import Home
-from threefold.supervisor.processes import Child, start, wait_until_ready
-from threefold.workflows.guard_process import stop_guard
+from threefold.protect.guard.guard_process import stop_guard
+from threefold.settings.home import Home
 
 MIN_DAYS: Final = 15  # the stores level off after about six
 _PASSWORD: Final = "only for a benchmark"

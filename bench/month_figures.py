@@ -13,13 +13,13 @@ from typing import Final
 
 import psutil
 
-from threefold.assembly.bootstrap.components import open_stores
-from threefold.operations.upkeep.listing import union
-from threefold.setup.home import Home
+from threefold.protect.guard.guard_process import guard_pid
+from threefold.settings.components import open_stores
+from threefold.settings.home import Home
 from threefold.storage.kinds import KINDS
 from threefold.storage.quorum.objects import SEAL_BYTES
 from threefold.storage.stores.read_turns import READS_AT_ONCE
-from threefold.workflows.guard_process import guard_pid
+from threefold.upkeep.prune.listing import union
 
 _PREFIXES: Final = [kind.prefix for kind in KINDS if kind.forms]
 _PERMANENT: Final = ("epochs", "log seals", "files/claims", "files/runs")  # invariant 4, and files/compaction.py

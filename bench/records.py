@@ -24,12 +24,12 @@ from bench import child
 from bench.machine import machine
 from bench.records_log import measure_log_reading
 from bench.rig import Rig
-from threefold.assembly.bootstrap.components import open_parts
-from threefold.assembly.bootstrap.undo import open_records
-from threefold.assembly.settings.sections import load
-from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.process import Server
+from threefold.settings.components import open_parts
+from threefold.settings.sections.sections import load
 
 _ORDER_BYTES = 440  # with its index entries
 _CUSTOMER_BYTES = 170

@@ -22,14 +22,14 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune
-from threefold.operations.upkeep.sparse import Thresholds
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.retention import RetentionPolicy
+from threefold.upkeep.prune.prune import Prune
+from threefold.upkeep.prune.sparse import Thresholds
 
 _KEYRING: Final = Keyring(bytes(range(32)))
 _POLICY: Final = RetentionPolicy(timedelta(days=7), daily=7, weekly=4, monthly=12)

@@ -15,11 +15,11 @@ from tests.support.storage.old_copies import check_points
 from tests.support.storage.pruning import DAY, prune
 from tests.support.storage.stored_data import SEGMENT, T0, EpochWriter, create_stored_data, keys_of
 
-from threefold.assembly.settings.retention import Retention
 from threefold.kernel.lsn import Lsn
-from threefold.operations.upkeep.reachability import FORK_BYTES
+from threefold.settings.sections.retention import Retention
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.retention import RetentionPolicy
+from threefold.upkeep.prune.reachability import FORK_BYTES
 
 
 async def play(policy: RetentionPolicy, days: int, segments_a_day: int) -> dict[str, float]:

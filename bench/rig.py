@@ -28,10 +28,10 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from bench.tls import Certificate, make_certificate
+from threefold.host.init.create import BUCKET, create_home, random_ports
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
-from threefold.setup.create import BUCKET, create_home, random_ports
-from threefold.setup.home import REPLICATION_USER, SUPERUSER, Home
+from threefold.settings.home import REPLICATION_USER, SUPERUSER, Home
 from threefold.storage.server.serve import create_bucket
 
 STORES = ("S1", "S2", "S3")

@@ -29,11 +29,11 @@ import uvloop
 
 from bench.machine import machine
 from bench.scale_data import SYSTEM, Churn, Shape, write_log, write_snapshots
-from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.host.init.create import create_home, random_ports
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.setup.create import create_home, random_ports
-from threefold.setup.home import Home
+from threefold.settings.components import Components, open_parts
+from threefold.settings.home import Home
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import SettledEntries
 from threefold.storage.quorum.leader_change import fence, resume

@@ -18,13 +18,13 @@ from hashlib import sha256
 from typing import Final
 from urllib.parse import urlsplit
 
-from threefold.assembly.bootstrap.components import store_configs
-from threefold.assembly.bootstrap.keys import keyring_from
-from threefold.engine.snapshot.needed_log import SnapshotLog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.setup.home import Home
+from threefold.protect.snapshot.needed_log import SnapshotLog
+from threefold.settings.components import store_configs
+from threefold.settings.home import Home
+from threefold.settings.master_keys import keyring_from
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode, Encoded

@@ -23,7 +23,7 @@ from bench.commit import measure, middle, prepare
 from bench.distance import ROUND_TRIP_S, distant_stores
 from bench.network import relay
 from bench.rig import STORES, Rig
-from threefold.setup.create import free_ports
+from threefold.host.init.create import free_ports
 
 _ON_SFTP: Final = STORES[1:]
 

@@ -18,9 +18,9 @@ from typing import Final
 from bench import backrest_data, commit
 from bench.machine import machine
 from bench.rig import STORES, Rig
-from threefold.assembly.bootstrap.components import open_parts
-from threefold.operations.cost.traffic_recorder import read_record
+from threefold.settings.components import open_parts
 from threefold.storage.stores.store import ObjectStore, Page
+from threefold.storage.traffic.traffic_recorder import read_record
 
 _IMPORT: Final = "CREATE TABLE imported AS SELECT * FROM interactions"
 _TRIM_S: Final = 5.0  # until the entries that segments cover are deleted

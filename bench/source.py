@@ -22,8 +22,8 @@ from bench.commit import measure
 from bench.distance import ROUND_TRIP_S, distant_stores
 from bench.network import relay
 from bench.rig import STORES, Rig
-from threefold.setup.create import free_ports
-from threefold.setup.home import SUPERUSER
+from threefold.host.init.create import free_ports
+from threefold.settings.home import SUPERUSER
 
 _STANDBY: Final = "threefold_source_crm"
 _WRITERS: Final = 4

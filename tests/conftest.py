@@ -27,15 +27,15 @@ _ATTEMPTS = "THREEFOLD_ATTEMPTS_DIR"
 _ROOM = 6 * 2**30
 _SLOW_FIRST = (
     "system",
-    "engine",
+    "protect",
+    "recover",
+    "features",
     "crm",
-    "operations",
+    "upkeep",
+    "health",
     "postgres",
-    "supervisor",
-    "setup",
-    "workflows",
+    "host",
     "project",
-    "service",
     "storage",
 )
 

@@ -25,7 +25,7 @@ elif listener := os.environ.pop("THREEFOLD_CONSOLE_ASLEEP", ""):
     sleep_until_connection(int(listener))
 else:
     if "THREEFOLD_VARIABLES_FILE" in os.environ:
-        from threefold.service.system_settings import load_variables
+        from threefold.host.systemd.system_settings import load_variables
 
         load_variables()
     from threefold.cli.main import run

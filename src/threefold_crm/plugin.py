@@ -1,4 +1,4 @@
-"""The CRM's side of the interface in threefold/assembly/bootstrap/crm_plugin.py, which describes each method.
+"""The CRM's side of the interface in threefold/features/crm_plugin.py, which describes each method.
 
 Threefold loads this module for its help too. So each method imports what it needs when it is called.
 """
@@ -12,14 +12,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from contextlib import AbstractAsyncContextManager
 
-    from threefold.assembly.bootstrap.components import Components
-    from threefold.assembly.bootstrap.crm_plugin import CrmPlugin
-    from threefold.engine.health.applications import Preset
-    from threefold.engine.undo.rules import ApplicationRules
-    from threefold.engine.undo.session import Session
-    from threefold.operations.drill.sandbox import Sandbox
-    from threefold.operations.drill.setup import CrmPart
-    from threefold.operations.offsite_plan.crm_source import CrmSource
+    from threefold.features.crm_plugin import CrmPlugin
+    from threefold.features.drill.sandbox import Sandbox
+    from threefold.features.drill.setup import CrmPart
+    from threefold.features.plan.crm_source import CrmSource
+    from threefold.features.undo.rules import ApplicationRules
+    from threefold.features.undo.session import Session
+    from threefold.protect.applications.known_applications import Preset
+    from threefold.settings.components import Components
 
 
 class _Plugin:

@@ -3,11 +3,11 @@
 import pytest
 
 from tests.support.command_line import threefold
-from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.down import run
 from threefold.cli.down.options import DownOptions
-from threefold.engine.production.standing import Role
-from threefold.setup.home import Home
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.protect.production.standing import Role
+from threefold.settings.home import Home
 
 
 @pytest.mark.parametrize("role", [None, Role.COPY, Role.REPLACED])

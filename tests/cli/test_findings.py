@@ -8,10 +8,10 @@ from unittest.mock import Mock
 import pytest
 
 from threefold.cli.status.all_systems import _reasons
-from threefold.engine.health.protection import Assessment, Protection
+from threefold.health.rules.protection import Assessment, Protection
+from threefold.health.status.wording import pin_lines, snapshot_line
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.operations.status.wording import pin_lines, snapshot_line
 from threefold.storage.vault.copy_records import Pin
 
 

@@ -14,15 +14,15 @@ import pytest
 from tests.support.plain_output import unwrapped
 from tests.support.ports import free_port
 from tests.support.storage.sftp_servers import SftpServer, openssh
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.toml_tables import to_text
 from threefold.cli.init.after_attack import _renewed_keys
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
-from threefold.engine.files.restoring.hold import Hold, hold_file, read_hold, write_hold
+from threefold.host.init.create import write_secret
+from threefold.host.init.from_stores.missing_secrets import waiting_settings
 from threefold.kernel.errors import BadInput, Refused
-from threefold.setup.create import write_secret
-from threefold.setup.from_stores.missing_secrets import waiting_settings
+from threefold.protect.files.restoring.hold import Hold, hold_file, read_hold, write_hold
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.toml_tables import to_text
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 Init = Callable[..., None]

@@ -22,13 +22,13 @@ from tests.support import forked
 from tests.support.docs.terminal import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, Cluster, cluster
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
-from threefold.engine.health import applications
+from threefold.host.init.for_database import samples, trial
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.setup.init_database import samples, trial
+from threefold.protect.applications import known_applications
+from threefold.settings.sections.sections import Settings, load
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 Init = Callable[..., tuple[dict[str, Any], Settings]]
@@ -78,10 +78,10 @@ def files(tmp_path: Path) -> Path:
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Init:
     """Redmine's usual places are below ``tmp_path``: first an empty folder, then `files`, and `etc` for its keys."""
-    redmine = applications.presets()["redmine"]
+    redmine = known_applications.presets()["redmine"]
     places = ([f"{tmp_path}/absent", f"{tmp_path}/empty", f"{tmp_path}/files"], [f"{tmp_path}/etc"])
     moved = tuple(replace(each, paths=paths) for each, paths in zip(redmine.files, places, strict=True))
-    monkeypatch.setitem(applications.presets(), "redmine", replace(redmine, files=moved))
+    monkeypatch.setitem(known_applications.presets(), "redmine", replace(redmine, files=moved))
     (tmp_path / "empty").mkdir()
 
     async def untested(settings: Settings, _: object) -> dict[str, trial.StoreTrial]:

@@ -15,14 +15,14 @@ from tests.support.plain_output import unwrapped
 from tests.support.ports import free_port
 from tests.support.sites.lost_site import machine
 from tests.support.storage.sftp_servers import openssh
-from threefold.assembly.settings.sections import load
 from threefold.cli.init.desk import _asked, _object_to_shared_keys
 from threefold.cli.shared.output import Output
+from threefold.features.desk.desk_checks import check_mail
+from threefold.health.status.setup_list import setup_list
+from threefold.host.init.key_reach import other_system
 from threefold.kernel.errors import Refused
-from threefold.setup.key_reach import other_system
+from threefold.settings.sections.sections import load
 from threefold.storage.stores.opening import StoreConfig, open_store
-from threefold.workflows.checks.desk import check_mail
-from threefold.workflows.status.setup_list import setup_list
 
 ANSWERS = "--administrator ada@example.com --company Acme --sender help@example.com --smtp-server 127.0.0.1:1"
 

@@ -6,16 +6,16 @@ import asyncio
 
 import pytest
 
-from tests.engine.files.test_row_lookup import looking, status_after
+from tests.protect.files.test_row_lookup import looking, status_after
 from tests.support.applications.odoo_tables import add_module, create_database
 from tests.support.postgres.cluster import PASSWORD, cluster
-from threefold.assembly.bootstrap.files_rows import references_by_database
-from threefold.assembly.settings.sections import load
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
-from threefold.engine.check.files import check_queries
-from threefold.engine.files.rows.findings import RowSource
-from threefold.engine.health.applications import Application, presets
+from threefold.health.requirements.files import check_queries
+from threefold.protect.applications.known_applications import Application, presets
+from threefold.protect.files.rows.findings import RowSource
+from threefold.protect.files.wiring.files_rows import references_by_database
+from threefold.settings.sections.sections import load
 
 
 @pytest.mark.usefixtures("quick_passphrases")

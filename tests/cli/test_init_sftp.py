@@ -13,19 +13,19 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
-from threefold.assembly.settings.sections import load
 from threefold.cli.init import database, from_stores
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.cli.store.options import RepairOptions
 from threefold.cli.store.run import repair
-from threefold.engine.protect.log_init import NewLog, open_or_create_log
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.for_database.login import Login
+from threefold.host.init.from_stores.given import given_stores
 from threefold.kernel.errors import Unavailable
-from threefold.operations.upkeep.scrub import Scrub, ScrubReport
-from threefold.setup.from_stores.given import given_stores
-from threefold.setup.init_database.dialogue import Dialogue
-from threefold.setup.init_database.login import Login
-from threefold.workflows.markers import declare_empty
+from threefold.protect.leader.log_init import NewLog, open_or_create_log
+from threefold.settings.sections.sections import load
+from threefold.settings.sftp_markers import declare_empty
+from threefold.upkeep.scrub.scrub import Scrub, ScrubReport
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 Init = Callable[..., str]

@@ -15,14 +15,14 @@ from tests.support.ports import free_port
 from tests.support.storage import store_servers
 from tests.support.storage.clouds import AWS, AZURE, GOOGLE, REGION, TOKEN, Clouds, clouds
 from tests.support.storage.store_servers import ACCOUNT
-from threefold.assembly.settings.sections import load
 from threefold.cli.init import database
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
-from threefold.setup.init_database import trial
-from threefold.setup.init_database.dialogue import Dialogue
-from threefold.setup.init_database.login import Login
-from threefold.setup.init_database.stores import bucket_of, stores_of
+from threefold.host.init.for_database import trial
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.for_database.login import Login
+from threefold.host.init.for_database.stores import bucket_of, stores_of
+from threefold.settings.sections.sections import load
 from threefold.storage.stores.opening import open_store
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

@@ -13,15 +13,15 @@ from tests.support.monitoring.phones import GOTIFY_TOKEN, ntfy, published, push_
 from tests.support.monitoring.receivers import mail_server, webhook
 from tests.support.plain_output import assert_plain
 from tests.support.ports import free_port
-from threefold.assembly.bootstrap.alerts import connection_tests
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.storable import storable_tables
 from threefold.cli.alerts import apply
 from threefold.cli.main import make_app
+from threefold.health.alerts.alerts_wiring import connection_tests
+from threefold.host.init.settings_change import set_receivers
+from threefold.host.init.unattended import Unattended
+from threefold.host.systemd.roles import Role
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.service.roles import Role
-from threefold.setup.settings_change import set_receivers
-from threefold.setup.unattended import Unattended
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.storable import storable_tables
 
 
 def init(folder: Path, *options: str) -> dict:

@@ -12,16 +12,16 @@ from pathlib import Path
 
 from tests.support.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.support.plain_output import unwrapped
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.storable import WITHHELD
-from threefold.assembly.settings.toml_tables import to_text, with_keys_switched_on
 from threefold.cli.init.secrets import SecretQuestions
 from threefold.cli.shared.output import Output
-from threefold.setup.from_stores.review import review
-from threefold.setup.from_stores.successor import has_source
-from threefold.setup.init_database.dialogue import Dialogue
-from threefold.setup.settings_change import set_receivers, store_secret
-from threefold.setup.unattended import Unattended
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.from_stores.review import review
+from threefold.host.init.from_stores.successor import has_source
+from threefold.host.init.settings_change import set_receivers, store_secret
+from threefold.host.init.unattended import Unattended
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.storable import WITHHELD
+from threefold.settings.sections.toml_tables import to_text, with_keys_switched_on
 
 BEAT = "http://127.0.0.1:1/beat"
 

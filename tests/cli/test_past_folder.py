@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.command_line import last_line, threefold
-from threefold.assembly.settings.sections import load
 from threefold.cli.main import _GROUPS, _VERBS, commands_of
 from threefold.cli.recover.files import FilesOutcome
 from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.shared.past_folder import _NEED_THE_PRESENT, needs_the_present
+from threefold.settings.sections.sections import load
 
 SFTP = 'host_key = "SHA256:uNiVztksCsDhcc0u9e8Bu+QXVUpKZ/DTMczCvj3tD2s"\nprivate_key = "file:key"'
 SETTINGS = f"""

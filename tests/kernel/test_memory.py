@@ -26,9 +26,9 @@ while psutil.Process().memory_info().rss > before - 40e6:
 """
 _LEAN = """
 import sys
-from threefold.assembly import telemetry
+from threefold.kernel.process import log_format
 from threefold.kernel.network import http_client
-telemetry.configure()
+log_format.configure()
 http_client._load()
 assert {"structlog", "httpx"} <= sys.modules.keys()
 assert not {"pygments", "click", "rich.pretty"} & sys.modules.keys()

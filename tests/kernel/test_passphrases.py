@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from threefold.assembly.bootstrap import keys
+from threefold.host.init.create import new_passphrase
 from threefold.kernel.crypto import passphrases, shares, wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.passphrases import printed_form, spellings
 from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.errors import BadInput
-from threefold.setup.create import new_passphrase
+from threefold.settings import master_keys
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 
@@ -69,15 +69,15 @@ def wrapped(text: str) -> bytes:
 def test_a_passphrase_file_unwraps_the_key(tmp_path: Path) -> None:
     path = tmp_path / "phrase"
     path.write_bytes(f"{PRINTED.upper()}\r\n".encode("utf-16"))
-    assert wrapped_keys.unwrap(wrapped(PRINTED), keys.passphrase_from(path)).ids == KEYRING.ids
+    assert wrapped_keys.unwrap(wrapped(PRINTED), master_keys.passphrase_from(path)).ids == KEYRING.ids
     # A key that was wrapped with another spelling opens with the printed one.
     assert wrapped_keys.unwrap(wrapped(PRINTED.upper()), Passphrase(PRINTED)).ids == KEYRING.ids
     path.write_text("correct horse battery\nsecond line\n")
-    keyring, exact = wrapped_keys.unwrap_exactly(wrapped("correct horse battery"), keys.passphrase_from(path))
+    keyring, exact = wrapped_keys.unwrap_exactly(wrapped("correct horse battery"), master_keys.passphrase_from(path))
     assert (keyring.ids, exact) == (KEYRING.ids, Passphrase("correct horse battery"))
     path.write_text(" \n")
     with pytest.raises(BadInput, match="no passphrase"):
-        keys.passphrase_from(path)
+        master_keys.passphrase_from(path)
 
 
 def test_a_typing_error_is_located_without_showing_the_passphrase() -> None:
@@ -115,7 +115,7 @@ def test_shares_are_read_in_any_layout(tmp_path: Path, typed: str) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     first.write_bytes(typed.encode("utf-8-sig"))
     second.write_text(SHARES[1])
-    assert keys.shares_from([first, second]).secret == bytes(range(32))
+    assert master_keys.shares_from([first, second]).secret == bytes(range(32))
 
 
 def test_a_misspelled_word_gets_a_suggestion(tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ def test_a_misspelled_word_gets_a_suggestion(tmp_path: Path) -> None:
         shares.check("xqzt " * 33)
     (tmp_path / "empty").write_text("# a title\n\n")
     with pytest.raises(BadInput, match="does not contain a share"):
-        keys.shares_from([tmp_path / "empty"])
+        master_keys.shares_from([tmp_path / "empty"])
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_a_misspelled_word_gets_a_suggestion(tmp_path: Path) -> None:
 def test_a_passphrase_is_found_on_a_sheet_with_other_text(tmp_path: Path, page: str) -> None:
     path = tmp_path / "sheet"
     path.write_bytes(page.replace("\n", "\r\n").encode("utf-16"))
-    assert wrapped_keys.unwrap(wrapped(PRINTED), keys.passphrase_from(path)).ids == KEYRING.ids
+    assert wrapped_keys.unwrap(wrapped(PRINTED), master_keys.passphrase_from(path)).ids == KEYRING.ids
 
 
 def test_every_word_of_a_users_own_passphrase_protects_the_key() -> None:
@@ -170,10 +170,10 @@ def test_a_new_passphrase_opens_as_it_was_given(given: str, used: str) -> None:
 def test_a_new_passphrase_file_with_several_lines_gives_a_warning(tmp_path: Path) -> None:
     path, warnings = tmp_path / "phrase", []
     path.write_text("correct horse battery\n\n")
-    keys.new_passphrase_from(path, warnings.append)
+    master_keys.new_passphrase_from(path, warnings.append)
     assert not warnings
     path.write_text("Passphrase of the CRM\ncorrect horse battery\n")
-    assert keys.new_passphrase_from(path, warnings.append).text == "Passphrase of the CRM"
+    assert master_keys.new_passphrase_from(path, warnings.append).text == "Passphrase of the CRM"
     assert warnings == [f"{path} has several lines: only the first is used as the passphrase"]
 
 

@@ -9,29 +9,29 @@ from typing import Any
 
 import pytest
 
-from threefold.engine.failover import agent_beacon
-from threefold.engine.failover.detection import monitor_report
-from threefold.engine.failover.detection.monitor_report import MonitorReport, PostgresObservation, ProbeResult
-from threefold.engine.failover.switching import steps
-from threefold.engine.health import beacon
+from threefold.features.failover import agent_beacon
+from threefold.features.failover.detection import monitor_report
+from threefold.features.failover.detection.monitor_report import MonitorReport, PostgresObservation, ProbeResult
+from threefold.features.failover.switching import steps
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.operations.cost import traffic
-from threefold.operations.upkeep import scrub_record
+from threefold.protect.reports import leader_beacon
 from threefold.storage.quorum import announcements, degraded, timelines
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.stores.health import StoreOperation
+from threefold.storage.traffic import request_counts
 from threefold.storage.vault import delete_intents
+from threefold.upkeep.scrub import scrub_record
 
 KEYRING = Keyring(bytes(range(32)))
 NONCE = bytes(range(12))
 AT = "2026-12-21T12:00:00+00:00"
-COUNTS = {"2026-12-21": {("S1", "log entries", StoreOperation.CREATE): traffic.Count(5, 1, 2, 3)}}
+COUNTS = {"2026-12-21": {("S1", "log entries", StoreOperation.CREATE): request_counts.Count(5, 1, 2, 3)}}
 # By object key: the document.
 DOCUMENTS: dict[str, Any] = {
-    "beacons/leader": beacon.LeaderStatus(
+    "beacons/leader": leader_beacon.LeaderStatus(
         3, "w", "host", "m", 7, 9, AT, "streaming", "", 7, 1, Lsn(16), Lsn(32), "sync", 0.0, voters=("S1",)
     ),
     "beacons/agent-office": agent_beacon.AgentStatus(
@@ -40,7 +40,7 @@ DOCUMENTS: dict[str, Any] = {
     "beacons/sentinel-third": MonitorReport(
         "third", "cloud", "run", 4, {"office": PostgresObservation(ProbeResult.OK)}
     ),
-    "beacons/traffic-protect": traffic.TrafficRecord(AT, AT, 4, COUNTS, earlier_build=AT),
+    "beacons/traffic-protect": request_counts.TrafficRecord(AT, AT, 4, COUNTS, earlier_build=AT),
     "beacons/scrub": scrub_record.ScrubRecord("run", 2, AT, AT, finished=True, objects={"S1": 3}),
     "switches/00000001/00": steps.Step(steps.StepKind.ORDERED, "host", AT, 0.5, {"to": "cloud", "source": "office"}),
     "degraded/00000002/0000000000000010": degraded.Declaration(2, 1, Lsn(16), AT, "host", 3),
@@ -51,10 +51,10 @@ DOCUMENTS: dict[str, Any] = {
     ),
 }
 ENCODE: dict[str, Callable[[Any], bytes]] = {
-    "beacons/leader": lambda status: beacon.encode(status, KEYRING, NONCE),
+    "beacons/leader": lambda status: leader_beacon.encode(status, KEYRING, NONCE),
     "beacons/agent-office": lambda status: agent_beacon.encode(status, KEYRING, NONCE),
     "beacons/sentinel-third": lambda report: monitor_report.encode(report, KEYRING, NONCE),
-    "beacons/traffic-protect": lambda record: traffic.encode(record, "protect", KEYRING, NONCE),
+    "beacons/traffic-protect": lambda record: request_counts.encode(record, "protect", KEYRING, NONCE),
     "beacons/scrub": lambda record: scrub_record.encode(record, KEYRING, NONCE),
     "switches/00000001/00": lambda step: steps.encode(step, "switches/00000001/00", KEYRING, NONCE),
     "degraded/00000002/0000000000000010": lambda declaration: degraded.encode(declaration, KEYRING, NONCE),
@@ -63,10 +63,10 @@ ENCODE: dict[str, Callable[[Any], bytes]] = {
     "prune/a.run-now": lambda mark: delete_intents.encode(mark, KEYRING, NONCE),
 }
 DECODE: dict[str, Callable[[bytes], Any]] = {
-    "beacons/leader": lambda body: beacon.decode(body, KEYRING),
+    "beacons/leader": lambda body: leader_beacon.decode(body, KEYRING),
     "beacons/agent-office": lambda body: agent_beacon.decode(body, "office", KEYRING),
     "beacons/sentinel-third": lambda body: monitor_report.decode(body, "beacons/sentinel-third", KEYRING),
-    "beacons/traffic-protect": lambda body: traffic.decode(body, "protect", KEYRING),
+    "beacons/traffic-protect": lambda body: request_counts.decode(body, "protect", KEYRING),
     "beacons/scrub": lambda body: scrub_record.decode(body, KEYRING),
     "switches/00000001/00": lambda body: steps.decode(body, "switches/00000001/00", KEYRING),
     "degraded/00000002/0000000000000010": lambda body: degraded.decode(

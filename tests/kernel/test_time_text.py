@@ -8,9 +8,9 @@ import pytest
 
 from threefold.cli.records.common import local_moment
 from threefold.cli.shared import words
-from threefold.engine.recover.plan.targets import RestorePoint, parse_target
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.time_text import iso, read_clock, read_moment, read_time_of_day
+from threefold.recover.plan.targets import RestorePoint, parse_target
 
 T = datetime(2026, 12, 18, 10, 15, tzinfo=UTC)
 

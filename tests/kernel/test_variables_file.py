@@ -8,10 +8,10 @@ from unittest.mock import patch
 
 import pytest
 
+from threefold.host.systemd.shell_variables import keep_variables
+from threefold.host.systemd.system_settings import VARIABLES_FILE, load_variables, read_system
 from threefold.kernel.disk.variables_file import read_variables, refresh_variables
 from threefold.kernel.errors import BadInput
-from threefold.service.shell_variables import keep_variables
-from threefold.service.system_settings import VARIABLES_FILE, load_variables, read_system
 
 
 @pytest.fixture

@@ -9,22 +9,22 @@ import pytest
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.waiting import Polls, until
-from threefold.engine.check.queries import query_primary
-from threefold.engine.check.sessions import session_findings
-from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
-from threefold.engine.files.rows.queries import on_primary
-from threefold.engine.guard.primary import Session
-from threefold.engine.health.active_site import GUARD_SESSION, PrimaryAddress
-from threefold.engine.production.judgement import read_postmaster
-from threefold.engine.protect.primary_watch import PrimaryLink
-from threefold.engine.snapshot.server_record import record_server
+from threefold.features.failover.detection.postgres_monitor import PostgresMonitor
+from threefold.health.requirements.queries import query_primary
+from threefold.health.requirements.sessions import session_findings
+from threefold.host.init.administrator import Administrator
+from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.hosts import HostWatch
 from threefold.postgres.sql import read_only_session
-from threefold.setup.administrator import Administrator
-from threefold.setup.existing_primary import ExistingPrimary
+from threefold.protect.files.rows.queries import on_primary
+from threefold.protect.guard.primary import Session
+from threefold.protect.leader.primary_watch import PrimaryLink
+from threefold.protect.primary.active_site import GUARD_SESSION, PrimaryAddress
+from threefold.protect.production.judgement import read_postmaster
+from threefold.protect.snapshot.server_record import record_server
 from threefold.storage.vault.server_record import grant_rules
 
 _CLOCK = SystemClock()

@@ -13,12 +13,12 @@ from psycopg.conninfo import make_conninfo
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.processes import until
-from threefold.engine.check.queries import judge, query_primary, try_replication
+from threefold.health.requirements.queries import judge, query_primary, try_replication
+from threefold.host.up.processes import accepts_connections
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.finding import Severity
 from threefold.postgres import pooler
 from threefold.postgres.sql import read_only_session
-from threefold.supervisor.processes import accepts_connections
 
 
 @asynccontextmanager

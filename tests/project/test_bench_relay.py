@@ -15,7 +15,7 @@ import pytest
 
 from tests.support import ROOT
 from tests.support.waiting import delay_thread
-from threefold.setup.create import free_ports
+from threefold.host.init.create import free_ports
 
 _MEGABYTE = bytes(1 << 20)
 

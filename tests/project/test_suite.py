@@ -36,7 +36,7 @@ from tests.project.invariants.deliberate_faults import FAULTS
 from tests.support import ROOT
 
 TEN = list(range(1, 11))
-FOLDERS = st.sampled_from(["cli", "engine/guard", "engine/undo", "service", "system/containers", "system/life"])
+FOLDERS = st.sampled_from(["cli", "protect/guard", "features/undo", "service", "system/containers", "system/life"])
 NAMES = st.builds("tests/{}/test_{}.py::test_it[{}]".format, FOLDERS, st.sampled_from("apz"), st.integers(0, 5))
 TESTS = st.dictionaries(
     NAMES, st.tuples(st.sets(st.sampled_from(["slow", "scenarios", "podman", "soak"])), st.integers(0, 5000))
@@ -146,16 +146,16 @@ def test_git_gives_the_turn_and_the_changes(tmp_path: Path, monkeypatch: pytest.
 @pytest.mark.parametrize(
     ("path", "folders"),
     [
-        ("src/threefold/engine/guard/run.py", {"engine/guard", "system/simulation"}),
-        ("src/threefold/engine/undo/deep/er.py", {"engine/undo"}),
+        ("src/threefold/protect/guard/run.py", {"protect/guard", "system/simulation"}),
+        ("src/threefold/features/undo/deep/er.py", {"features/undo"}),
         ("src/threefold_crm/api/routes.py", {"crm/api"}),
-        ("tests/engine/undo/conftest.py", {"engine/undo"}),
+        ("tests/features/undo/conftest.py", {"features/undo"}),
         ("docs/howto/odoo.md", {"project/docs"}),
         ("LICENSE", set()),
     ],
 )
 def test_a_changed_file_selects_the_tests_of_its_areas(path: str, folders: set[str]) -> None:
-    every = ("engine/guard", "engine/undo", "system/simulation", "crm/api", "project/docs")
+    every = ("protect/guard", "features/undo", "system/simulation", "crm/api", "project/docs")
     cases = {slow(f"{folder}/test_a.py::test_it", 10): folder for folder in every}
     assert {cases[case] for case in by_relevance(cases, {path: 1})} == folders
 

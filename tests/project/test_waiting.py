@@ -23,7 +23,7 @@ _TIMEOUT_AT = {"timeout": 0, "wait_for": 1, "wait": 0, "until": 2, "ended": 0, "
 _HARMLESS: dict[str, str] = {
     "support/postgres/managed.py": "the pace of a workload; a dead worker sends no event to wait for",
     "kernel/test_event_loop.py": "a simulated client gives up on names that never get an answer",
-    "operations/drill/test_run.py": "a drill reports nothing when a poll misses one store",
+    "features/drill/test_run.py": "a drill reports nothing when a poll misses one store",
     "postgres/replication/test_connection.py": "the time-out is the injected fault: it cancels a receive",
     "support/postgres/commit_clients.py": "a simulated client stops, and gives up on a commit that waits",
     "support/undo/history_writer.py": "the interval of a poll; the loop ends by a condition",
@@ -36,7 +36,7 @@ _HARMLESS: dict[str, str] = {
 }
 # A very slow machine can fail a test at these. The list may only get shorter.
 _NEEDS_SPEED: dict[str, str] = {
-    "engine/recover/test_faults.py": "the bound is the stores' time-out of 60 s, which no setting can make endless",
+    "recover/test_faults.py": "the bound is the stores' time-out of 60 s, which no setting can make endless",
     "project/test_bench_relay.py": "throughput in real time is what the benchmarks need from the relay",
     "system/scenarios/test_scenarios.py": "the fault lasts a fixed time; earlier acknowledgements get 1 s to arrive",
 }

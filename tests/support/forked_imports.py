@@ -17,8 +17,8 @@ for each in (
 ):
     import_module(each.name)
 for module in (
-    "threefold.console.jobs.runner",
-    "threefold.supervisor.watcher",
+    "threefold.features.console.jobs.runner",
+    "threefold.host.up.watcher",
     "threefold.storage.server.serve",
     "uvicorn",
     "uvloop",

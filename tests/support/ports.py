@@ -12,7 +12,7 @@ import tempfile
 from itertools import chain
 from pathlib import Path
 
-from threefold.setup.ports import port_problem
+from threefold.host.init.ports import port_problem
 
 _PORTS = range(12000, 22000)  # SeaweedFS also listens 10000 above each of its ports
 

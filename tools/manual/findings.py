@@ -1,4 +1,4 @@
-"""Generates the reference of the checks and their findings from workflows/checks."""
+"""Generates the reference of the checks and their findings from health/checks."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from typing import cast
 
 from tools.manual.tables import duration, table
 
-from threefold.assembly.settings.sections import load_tables
-from threefold.engine.health.checks import Check
+from threefold.health.checks.catalogue import checks_of
+from threefold.health.checks.context import Context
+from threefold.health.checks.finding_kinds import FINDING_KINDS, FindingKind
+from threefold.health.monitor.job_checks import JobRecords
 from threefold.kernel.clock import SystemClock
-from threefold.operations.monitoring.job_checks import JobRecords
-from threefold.workflows.checks.catalogue import checks_of
-from threefold.workflows.checks.context import Context
-from threefold.workflows.checks.finding_kinds import FINDING_KINDS, FindingKind
+from threefold.protect.reports.check_results import Check
+from threefold.settings.sections.sections import load_tables
 
 
 def default_checks() -> list[Check]:

@@ -43,7 +43,7 @@ def metrics() -> str:
 
 def alert_rules() -> str:
     """Describe each alert rule with its summary, in which a label is written as its name in capitals."""
-    rules = files("threefold.operations.monitoring").joinpath("rules.yml").read_text()
+    rules = files("threefold.health.monitor").joinpath("rules.yml").read_text()
     rows = []
     for name, after, severity, summary in _RULE.findall(rules):
         text = _LABEL.sub(lambda label: label[1].upper(), summary).removeprefix("SYSTEM: ")

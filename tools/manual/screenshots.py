@@ -15,10 +15,10 @@ from tests.support.processes import until
 from tests.support.undo.server import commit
 from tests.system.browser.conftest import FLAGS, chromium
 
-from threefold.console.folder import last_url
-from threefold.console.links import Links, Role
-from threefold.setup.home import Home
-from threefold.supervisor.processes import accepts_connections
+from threefold.features.console.folder import last_url
+from threefold.features.console.links import Links, Role
+from threefold.host.up.processes import accepts_connections
+from threefold.settings.home import Home
 
 IMAGES = Path(__file__).parents[2] / "docs/images"
 

@@ -1,4 +1,4 @@
-"""Generates the reference of threefold.toml from the sections in assembly/settings."""
+"""Generates the reference of threefold.toml from the sections in settings/sections."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from pydantic import AwareDatetime, BaseModel
 from pydantic.fields import FieldInfo
 from tools.manual.tables import duration, table
 
-from threefold.assembly.settings import snapshot, values
-from threefold.assembly.settings.sections import Settings
+from threefold.settings.sections import snapshot, values
+from threefold.settings.sections.sections import Settings
 
 _ABSENT: Final = " Absent: "
 # The names of the types, which the page explains. A validator says more than the Python type that it returns.

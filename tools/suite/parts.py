@@ -44,11 +44,11 @@ STARTS = (
     (CONTAINERS, "tests/system/containers/test_u"),
     (SCENARIOS, ""),  # and the quick tests that `make test` leaves out
     (SLOW, "tests/crm/mail_in"),
-    (SLOW, "tests/engine/recover/test_fa"),
-    (SLOW, "tests/operations/upkeep"),
-    (SLOW, "tests/service"),
-    (SLOW, "tests/system/applications"),
-    (SLOW, "tests/system/life/test_lives.py::test_the_promises_hold_after_every_step[e"),
+    (SLOW, "tests/project"),
+    (SLOW, "tests/protect/leader"),
+    (SLOW, "tests/system/acceptance/test_cr"),
+    (SLOW, "tests/system/conformance"),
+    (SLOW, "tests/system/life/test_lives.py::test_the_promises_hold_after_every_step[ow"),
 )
 
 

@@ -24,12 +24,12 @@ from typing import Annotated, Any, ClassVar, Final
 
 import typer
 
-from threefold.assembly.bootstrap.crm_plugin import installed_crm, required_crm
 from threefold.cli.shared.help import VerbCommand, VerbGroup
 from threefold.cli.shared.invocation import invocation, use_settings, with_sudo_hint
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
 from threefold.cli.shared.past_folder import needs_the_present, refuse_past
+from threefold.features.crm_plugin import installed_crm, required_crm
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.installation import manual_folder
@@ -218,7 +218,7 @@ def run() -> None:
 def _run(verb: str, *, debug: bool) -> int:
     try:
         app = make_app(verb)
-        unblock_stop_signals()  # a child inherits the block of console/jobs/runner.py, or of `stop_signals_held`
+        unblock_stop_signals()  # a child inherits the block of the console's job runner, or of `stop_signals_held`
         code = app(standalone_mode=False)
     except ThreefoldError as error:
         return _fail(error, with_traceback=debug)

@@ -1,8 +1,8 @@
 """The formats and protocols that were added after the first release. Pure.
 
 Each process registers the ones that it knows, and a writer uses one only if all processes know it
-(upgrade/registry.py). A change that an earlier build cannot read or ignore needs a new member here. The values are
-stored and never change.
+(protect/registry/feature_registry.py). A change that an earlier build cannot read or ignore needs a new member here.
+The values are stored and never change.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The log of a process: events in a few words, with their data as fields. assembly/telemetry.py formats the lines.
+"""The log of a process: events in a few words, with their data as fields. process/log_format.py formats the lines.
 
 All code logs with `log_event`. A component whose events a test or a command has to see takes a `Report` instead.
 """

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+from threefold.host.init.create import create_home, random_ports
 from threefold.kernel.clock import Clock
-from threefold.setup.create import create_home, random_ports
 from threefold_crm.demo.narrator import Narrator
 from threefold_crm.demo.switch_watch import compare_questions, fail_back, follow_failover
 from threefold_crm.demo.two_sites import (

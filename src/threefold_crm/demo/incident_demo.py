@@ -7,9 +7,9 @@ from pathlib import Path
 
 import tomlkit
 
+from threefold.host.init.create import create_home, random_ports
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
-from threefold.setup.create import create_home, random_ports
 from threefold_crm.demo.incident_day import IncidentDay
 from threefold_crm.demo.incident_staff import PlanPages, Staff
 from threefold_crm.demo.mail_server import MailServer, mail_server

@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import open_parts
+from threefold.host.init.create import create_home, free_ports, random_ports
+from threefold.host.up.stack import Stack
 from threefold.kernel.clock import Clock
-from threefold.setup.create import create_home, free_ports, random_ports
-from threefold.setup.home import Home
-from threefold.supervisor.stack import Stack
+from threefold.settings.components import open_parts
+from threefold.settings.home import Home
 from threefold_crm.demo.disaster import destroy_site, open_crm, recover_contacts, recover_latest, stop_recovered
 from threefold_crm.demo.narrator import Narrator
 from threefold_crm.demo.outcome import DemoOutcome

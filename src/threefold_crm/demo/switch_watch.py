@@ -8,9 +8,9 @@ from typing import Final
 
 import psycopg
 
-from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.features.failover.switching.steps import StepKind, Switch
+from threefold.host.up.stack import PRIMARY
 from threefold.kernel.errors import Unavailable
-from threefold.supervisor.stack import PRIMARY
 from threefold_crm.demo.customers import FILED, TAKEN
 from threefold_crm.demo.questions import judge_questions
 from threefold_crm.demo.together import together

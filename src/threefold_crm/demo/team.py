@@ -8,11 +8,11 @@ from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.engine.health.beacon import LeaderStatus, read_leader
+from threefold.host.up.processes import Child, start
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.supervisor.processes import Child, start
+from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
+from threefold.settings.components import Components
 from threefold_crm.demo.ledger import Ack, AckReader
 from threefold_crm.demo.narrator import Narrator, Picture
 from threefold_crm.demo.outcome import Throughput

@@ -14,12 +14,12 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
+from threefold.features.calls.switch_record import Centre
+from threefold.host.init.create import free_ports
+from threefold.host.up.processes import Child, accepts_connections, wait_until_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.protocols.webhook import verify_signature
-from threefold.operations.calls.switch_record import Centre
-from threefold.setup.create import free_ports
-from threefold.supervisor.processes import Child, accepts_connections, wait_until_ready
 from threefold_crm.demo.sip import LOOPBACK, Call, ContactCentre
 
 _RING_S: Final = 2.0

@@ -16,18 +16,18 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.assembly.bootstrap.components import Components, journal_of, open_parts
-from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
-from threefold.engine.failover.switching.journal import SwitchJournal
-from threefold.engine.health.beacon import read_leader
+from threefold.features.failover.agent_beacon import AgentStatus, read_agent
+from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.host.init.create import BUCKET
+from threefold.host.up.processes import Child, start
+from threefold.host.up.stack import PRIMARY, Stack
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.process import Server
-from threefold.setup.create import BUCKET
-from threefold.setup.home import Home
+from threefold.protect.reports.leader_beacon import read_leader
+from threefold.settings.components import Components, journal_of, open_parts
+from threefold.settings.home import Home
 from threefold.storage.server.serve import create_bucket
-from threefold.supervisor.processes import Child, start
-from threefold.supervisor.stack import PRIMARY, Stack
 from threefold_crm.demo.customers import FILED, Customers
 from threefold_crm.demo.narrator import Narrator, Picture
 from threefold_crm.demo.questions import QuestionsVerdict

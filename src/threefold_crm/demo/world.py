@@ -14,12 +14,12 @@ import psutil
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from threefold.assembly.bootstrap.components import Components
+from threefold.host.up.servers import PROTECT
+from threefold.host.up.stack import PRIMARY, Stack
 from threefold.kernel.clock import Clock
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.setup.home import CRM_USER, Home
-from threefold.supervisor.servers import PROTECT
-from threefold.supervisor.stack import PRIMARY, Stack
+from threefold.settings.components import Components
+from threefold.settings.home import CRM_USER, Home
 from threefold_crm.demo.narrator import Narrator
 from threefold_crm.demo.outcome import DemoOutcome
 from threefold_crm.demo.team import PictureUpdater, Team

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from psycopg.conninfo import make_conninfo
 
-from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.clock import Clock
 from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
+from threefold.settings.sections.sections import CrmSettings
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.database import conninfo_of as database_conninfo
 

@@ -11,12 +11,12 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, su
 
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.assembly.bootstrap.components import Components, active_site_reader, primary_of
-from threefold.assembly.settings.sections import Settings
-from threefold.engine.guard.primary import Session
-from threefold.engine.guard.records import catches_up
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
+from threefold.protect.guard.primary import Session
+from threefold.protect.guard.records import catches_up
+from threefold.settings.components import Components, active_site_reader, primary_of
+from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.quorum.membership import StoreReplacedError
 

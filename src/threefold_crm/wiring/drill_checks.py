@@ -19,14 +19,14 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from threefold.assembly.bootstrap.components import Components
+from threefold.features.drill.commands import Command, private_home, running
+from threefold.features.drill.copy import Copy, Login, rows_of
+from threefold.features.drill.result import Check
+from threefold.features.drill.sandbox import Sandbox
+from threefold.features.drill.setup import PlanExport
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.child_process import python_command
-from threefold.operations.drill.commands import Command, private_home, running
-from threefold.operations.drill.copy import Copy, Login, rows_of
-from threefold.operations.drill.result import Check
-from threefold.operations.drill.sandbox import Sandbox
-from threefold.operations.drill.setup import PlanExport
+from threefold.settings.components import Components
 from threefold_crm.edge.device_client import DeviceClient
 from threefold_crm.edge.invitations import first_administrator
 from threefold_crm.model.actor import SYSTEM

@@ -12,11 +12,11 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.bootstrap import keys
-from threefold.assembly.bootstrap.components import Components, open_parts, store_configs
-from threefold.assembly.settings.sections import CrmSettings, load, read_tables
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
+from threefold.settings import master_keys
+from threefold.settings.components import Components, open_parts, store_configs
+from threefold.settings.sections.sections import CrmSettings, load, read_tables
 from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.request_context import Connection
 from threefold_crm.wiring.ledger_reach import Reach, reach_of
@@ -38,8 +38,8 @@ def ledger_of(settings: CrmSettings, config: Path, warn: Callable[[str], None]) 
     try:
         whole = load(config)
         store_configs(whole)
-        if not {keys.PASSPHRASE, keys.SHARE_FILES} & os.environ.keys():
-            keys.keyring_from(whole)
+        if not {master_keys.PASSPHRASE, master_keys.SHARE_FILES} & os.environ.keys():
+            master_keys.keyring_from(whole)
     except ThreefoldError as error:
         warn(f"the erasure ledger in the stores is neither read nor written, only {path}: {error.message}")
         return ErasureLedger(path, lacks_keys=True)

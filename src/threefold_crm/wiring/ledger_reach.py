@@ -9,14 +9,14 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components, active_site_reader
-from threefold.assembly.bootstrap.guard import guard_files
-from threefold.engine.health.beacon import find_leader
-from threefold.engine.health.primary_facts import STARTED_SQL
-from threefold.engine.production.judgement import judge_primary, read_postmaster
-from threefold.engine.production.life import start_of_primary
-from threefold.engine.production.standing import Role
 from threefold.kernel.errors import Unavailable
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.protect.primary.primary_facts import STARTED_SQL
+from threefold.protect.production.judgement import judge_primary, read_postmaster
+from threefold.protect.production.life import start_of_primary
+from threefold.protect.production.standing import Role
+from threefold.protect.reports.leader_beacon import find_leader
+from threefold.settings.components import Components, active_site_reader
 from threefold_crm.request_context import Connection
 from threefold_crm.wiring import ledger_mark
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from threefold.assembly.bootstrap.mail_oauth import credentials_of
-from threefold.assembly.settings.crm_mail import host_and_port
-from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.clock import Clock
 from threefold.kernel.protocols.oauth import Tokens
+from threefold.settings.oauth_secrets import credentials_of
+from threefold.settings.sections.crm_mail import host_and_port
+from threefold.settings.sections.sections import CrmSettings
 from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.background import BackgroundTask

@@ -1,4 +1,4 @@
-"""The CRM's database as `threefold plan` uses it (offsite_plan/crm_source.py)."""
+"""The CRM's database as `threefold plan` uses it (features/plan/crm_source.py)."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import make_conninfo
 
+from threefold.features.plan.copies import Json, Position
+from threefold.features.plan.stored_plan import Reading
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.operations.offsite_plan.copies import Json, Position
-from threefold.operations.offsite_plan.stored_plan import Reading
 from threefold_crm.datalog.change_hub import publish_once
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.readiness.export import Estimates, export

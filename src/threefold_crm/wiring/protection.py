@@ -16,19 +16,19 @@ from datetime import datetime
 from math import inf
 from typing import Final
 
-from threefold.engine.failover.deficiency import Deficiency
-from threefold.engine.undo.alerts.beacon import read_state
+from threefold.features.failover.deficiency import Deficiency
+from threefold.features.undo.alerts.beacon import read_state
+from threefold.health.status.change_probe import ChangeProbe
+from threefold.health.status.collector import read_again
+from threefold.health.status.memory import KeptLinks, StatusMemory
+from threefold.health.status.recent import MAX_AGE_S, RecentAnswers
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.watcher import watcher_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
-from threefold.operations.status.change_probe import ChangeProbe
-from threefold.operations.status.recent import MAX_AGE_S, RecentAnswers
-from threefold.operations.status.system_status import ProtectionStatus
-from threefold.operations.status.watcher import watcher_of
 from threefold.ui.printing.protection_words import Drills, Fault, Level
-from threefold.workflows.status.collector import read_again
-from threefold.workflows.status.memory import KeptLinks, StatusMemory
 from threefold_crm.model.protection import MassChange, ProtectionState, WaitCause
 from threefold_crm.wiring.deferral import DeferralStores
 

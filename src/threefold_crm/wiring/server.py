@@ -1,4 +1,4 @@
-"""Builds the components of the CRM from the settings, as bootstrap/components.py does for the protection.
+"""Builds the components of the CRM from the settings, as settings/components.py does for the protection.
 
 The two are independent: the CRM runs on any PostgreSQL, and the protection works for any CRM. Where the stores are
 configured, wiring/deferral.py adds deferred writes, so that the CRM accepts changes while its database is
@@ -14,12 +14,12 @@ from pathlib import Path
 
 import psycopg
 
-from threefold.assembly.settings.sections import CrmSettings
+from threefold.features.plan.web import PLAN_ENTRANCE
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.words import first_line
-from threefold.operations.offsite_plan.web import PLAN_ENTRANCE
+from threefold.settings.sections.sections import CrmSettings
 from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.clocks.escalation import escalation

@@ -13,9 +13,9 @@ from collections.abc import Collection
 from hashlib import sha256
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.settings.components import Components
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import StoreStatuses, read_store_statuses

@@ -11,12 +11,12 @@ import json
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.engine.undo.results import Author
-from threefold.engine.undo.rules import ApplicationRules
-from threefold.engine.undo.session import Session
-from threefold.engine.undo.tables import Catalog, ForeignKey, Table
+from threefold.features.undo.results import Author
+from threefold.features.undo.rules import ApplicationRules
+from threefold.features.undo.session import Session
+from threefold.features.undo.tables import Catalog, ForeignKey, Table
 from threefold.kernel.errors import Refused
+from threefold.settings.components import Components
 from threefold_crm.erasing import other_records
 from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, FieldType

@@ -14,16 +14,16 @@ from rich.console import Console
 from rich.table import Table
 
 from tests.support.storage.changing_database import DAY, changing_database
-from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.settings.sections import load
 from threefold.cli.cost.view import human
-from threefold.operations.cost.measurements import Flow, Growth, Measurements
-from threefold.operations.cost.objectives import Objectives
-from threefold.operations.cost.prices import parse_prices
-from threefold.workflows.cost.measuring import _stored, priced_stores
-from threefold.workflows.cost.report import CostReport, facts, report_of
+from threefold.features.cost.measurements import Flow, Growth, Measurements
+from threefold.features.cost.measuring import _stored, priced_stores
+from threefold.features.cost.objectives import Objectives
+from threefold.features.cost.prices import parse_prices
+from threefold.features.cost.report import CostReport, facts, report_of
+from threefold.settings.components import Components
+from threefold.settings.sections.sections import load
 
-PRICES = parse_prices((files("threefold.operations.cost") / "prices.toml").read_text(), "shipped")
+PRICES = parse_prices((files("threefold.features.cost") / "prices.toml").read_text(), "shipped")
 SETTINGS = """
 [system]
 name = "crm"

@@ -15,8 +15,8 @@ from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
 from threefold.cli.files.options import ListOptions, RestoreOptions
 from threefold.cli.files.run import list_files, restore
 from threefold.cli.shared.options import KeyOptions
-from threefold.engine.files.rows.referenced_set import ReferencedSet
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
+from threefold.protect.files.rows.referenced_set import ReferencedSet
 
 FIRST_HOUR = "2026-11-22T10:30:00Z"
 
@@ -36,7 +36,7 @@ async def written(monkeypatch: pytest.MonkeyPatch) -> WrittenSet:
 
     monkeypatch.setattr(KeyOptions, "settings", settings)
     monkeypatch.setattr(KeyOptions, "open", parts)
-    monkeypatch.setattr("threefold.engine.files.restoring.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.protect.files.restoring.restore.sync_file_system", lambda _: None)
     monkeypatch.setattr("threefold.cli.files.run.keep_large_blocks", lambda: None)
     return written
 
@@ -156,7 +156,7 @@ def live(written: WrittenSet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -
     async def live_sets(_: object) -> list[ReferencedSet]:
         return [ReferencedSet(written.stores, str(root), (root,))]
 
-    monkeypatch.setattr("threefold.assembly.bootstrap.referenced_sets.live_sets", live_sets)
+    monkeypatch.setattr("threefold.protect.files.wiring.referenced_sets.live_sets", live_sets)
     return root
 
 

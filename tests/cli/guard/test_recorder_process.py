@@ -13,9 +13,9 @@ import pytest
 from tests.support.waiting import HANG_S, Polls, until
 from threefold.cli.guard import recorder_process
 from threefold.cli.guard.recorder_process import RecorderProcess
-from threefold.engine.guard.watch import Order
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.guard.watch import Order
 
 COPY = "import sys\nfor line in sys.stdin:\n    with open(sys.argv[1], 'a') as file: file.write(line)"
 

@@ -18,7 +18,7 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.options import KeyOptions
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries
-from threefold.workflows.deployment import Deployment
+from threefold.settings.deployment import Deployment
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ from threefold.cli.recover.early_start import EarlyStart
 from threefold.cli.recover.files import FilesOutcome
 from threefold.cli.recover.later import sets_that_may_follow
 from threefold.cli.shared.output import Output
-from threefold.engine.recover.files.file_sets import RecoveredSet
 from threefold.kernel.errors import Damaged
 from threefold.kernel.output.progress import NoProgress
+from threefold.recover.files.file_sets import RecoveredSet
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from threefold.cli.recover.files import FilesOutcome
-from threefold.engine.files.restoring.result import Restored
-from threefold.engine.recover.files.file_sets import RecoveredSet
+from threefold.protect.files.restoring.result import Restored
+from threefold.recover.files.file_sets import RecoveredSet
 
 
 def test_a_note_for_two_sets_is_said_once() -> None:

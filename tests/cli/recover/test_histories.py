@@ -15,7 +15,7 @@ import pytest
 from tests.support import forked
 from tests.support.sites.diverged import FILES, diverged, stop_protection
 from tests.support.sites.protect_process import Site, until
-from threefold.engine.recover.folder.marker import editing_marker
+from threefold.recover.folder.marker import editing_marker
 
 _KEEP_NOTHING = '[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n'
 

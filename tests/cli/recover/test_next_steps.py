@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from threefold.assembly.settings.sections import load_tables
 from threefold.cli.recover.files import up_step
-from threefold.supervisor.up_lock import hold_up_lock
+from threefold.host.up.up_lock import hold_up_lock
+from threefold.settings.sections.sections import load_tables
 
 
 def _step(folder: Path) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.eject.test_eject import _give_to_postgres, _promoted, _query, _run_shell
+from tests.recover.eject.test_eject import _give_to_postgres, _promoted, _query, _run_shell
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
 from tests.support.sites import attachments

@@ -14,10 +14,10 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.sites.other_machine import another_machine, copy_disk
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
-from threefold.console.copies import Copy
-from threefold.engine.production.open_fork import OpenFork
-from threefold.engine.production.stored_fork import StoredFork
+from threefold.features.console.copies import Copy
 from threefold.kernel.lsn import Lsn
+from threefold.protect.production.open_fork import OpenFork
+from threefold.protect.production.stored_fork import StoredFork
 
 _KEEP_NOTHING = '[retention]\npitr = "1ms"\ndaily = 0\nweekly = 0\nmonthly = 0\ngrace = "0s"\n'
 

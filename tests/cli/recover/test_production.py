@@ -9,10 +9,10 @@ import pytest
 
 from tests.support.plain_output import unwrapped
 from tests.support.sites.protect_process import site
-from threefold.assembly.settings.toml_tables import OFF
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.server.process import Server
+from threefold.settings.sections.toml_tables import OFF
 
 pytestmark = pytest.mark.slow
 

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 import typer
 
-from threefold.assembly.settings.system_files import load_system
 from threefold.cli.shared.common import settings
 from threefold.cli.shared.find_settings import all_systems, find_settings
 from threefold.cli.shared.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder, System
 from threefold.cli.shared.output import Output
+from threefold.host.systemd import unit_folder
+from threefold.host.systemd.units import HEADER
 from threefold.kernel.errors import BadInput
-from threefold.service import unit_folder
-from threefold.service.units import HEADER
+from threefold.settings.sections.system_files import load_system
 
 
 def _write(folder: Path, *names: str) -> None:

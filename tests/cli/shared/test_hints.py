@@ -22,7 +22,7 @@ from threefold.cli.shared.invocation import for_shell, invocation, use_settings
 from threefold.kernel import local_files
 from threefold.kernel.output.hints import Shell, as_typed, commands_in
 from threefold.kernel.output.user_shell import program_for_sudo
-from threefold.setup.home import admin_option
+from threefold.settings.home import admin_option
 
 _SUDO = Shell(sudo="sudo ", is_root=False, settings="--config F", folder="dr", system="dr")
 # Runs each argument as a command line of the user nobody. The checkout or Python may be in a private folder, such as

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.settings.sections.sections import Settings, load
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -8,10 +8,10 @@ import pytest
 from tests.support.failover.samples import leader_status
 from tests.support.storage.memory import MemoryStore
 from threefold.cli.snapshot.run import _leader
-from threefold.engine.health.beacon import PERIOD_S, write_leader
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
+from threefold.protect.reports.leader_beacon import PERIOD_S, write_leader
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

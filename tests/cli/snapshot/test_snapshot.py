@@ -8,12 +8,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.snapshot import settled as module
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import Identity
+from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.snapshot import settled as module
 
 NO_KEY: Any = None
 

@@ -12,13 +12,13 @@ from tests.support.ports import free_port
 from tests.support.waiting import until
 from threefold.cli.source import run as source
 from threefold.cli.source import view as source_view
-from threefold.engine.source.assessment import CopyCondition
-from threefold.engine.source.follower import CopyPromoted
-from threefold.engine.source.observation import CopyFacts
-from threefold.engine.source.session import refuse_shared
+from threefold.features.managed_database.assessment import CopyCondition
+from threefold.features.managed_database.follower import CopyPromoted
+from threefold.features.managed_database.observation import CopyFacts
+from threefold.features.managed_database.session import refuse_shared
+from threefold.health.monitor.endpoint import TARGETS_VARIABLE
 from threefold.kernel.errors import Fenced, Refused
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.operations.monitoring.endpoint import TARGETS_VARIABLE
 
 
 @pytest.mark.parametrize(("end", "stays"), [(CopyPromoted, False), (Fenced, True)])

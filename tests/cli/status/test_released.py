@@ -6,17 +6,17 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.statuses import status_of
-from threefold.assembly.settings.sections import load
 from threefold.cli.down import leave
 from threefold.cli.down.options import DownOptions
 from threefold.cli.status import summary
 from threefold.cli.status.released import with_release_as_cause
-from threefold.engine.health.commit_wait import PrimaryState, problems
-from threefold.engine.health.judgement import Core, Setup, Surroundings, judge
-from threefold.engine.health.protection import Commits, LeaderSeen
+from threefold.health.rules.judgement import Core, Setup, Surroundings, judge
+from threefold.health.rules.protection import Commits, LeaderSeen
+from threefold.host.init import primary_steps
+from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.setup import primary_steps
-from threefold.setup.existing_primary import ExistingPrimary
+from threefold.protect.primary.commit_wait import PrimaryState, problems
+from threefold.settings.sections.sections import load
 
 RELEASED = Commits(problems(PrimaryState(False, "", "on"), sync=True), guard="")
 STOPPED = LeaderSeen("stopped", "", 7.0)

@@ -10,19 +10,19 @@ from tests.support.plain_output import assert_plain, unwrapped
 from tests.support.statuses import NOW, status_of
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary
-from threefold.engine.health.active_site import GUARD_SESSION
-from threefold.engine.health.commit_wait import GOES_ON, Effect, commit_finding
-from threefold.engine.health.files_condition import SetCondition
-from threefold.engine.health.judgement import Core, Setup, Surroundings, degraded, judge
-from threefold.engine.health.protection import Commits, LeaderSeen
-from threefold.engine.undo.alerts.beacon import WatchState
+from threefold.features.undo.alerts.beacon import WatchState
+from threefold.health.rules.files_condition import SetCondition
+from threefold.health.rules.judgement import Core, Setup, Surroundings, degraded, judge
+from threefold.health.rules.protection import Commits, LeaderSeen
+from threefold.health.status.system_status import SystemStatus
+from threefold.health.status.watcher import Watcher
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.notes import Doubt, StoreAway
-from threefold.operations.recovery_time.estimate import DEFAULT_RATES
-from threefold.operations.recovery_time.outlook import Outlook
-from threefold.operations.status.system_status import SystemStatus
-from threefold.operations.status.watcher import Watcher
+from threefold.protect.primary.active_site import GUARD_SESSION
+from threefold.protect.primary.commit_wait import GOES_ON, Effect, commit_finding
+from threefold.recover.estimate.estimate import DEFAULT_RATES
+from threefold.recover.estimate.outlook import Outlook
 
 ALL = ("S1", "S2", "S3")
 STOPPED = LeaderSeen("stopped", "", 30.0)

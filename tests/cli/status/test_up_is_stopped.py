@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.status.run import up_is_stopped
-from threefold.supervisor.up_lock import hold_up_lock
-from threefold.workflows import deployment_reader
+from threefold.host.up.up_lock import hold_up_lock
+from threefold.settings import deployment_reader
+from threefold.settings.sections.sections import Settings, load
 
 STORES = ("S1", "S2", "S3")
 

@@ -13,20 +13,20 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.sites.lost_site import machine
 from tests.support.sites.settings_text import load_good
-from threefold.assembly.bootstrap.components import store_configs
-from threefold.assembly.bootstrap.no_credentials import credential_remedies, credential_warnings
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.toml_tables import to_text, with_store
 from threefold.cli.shared.output import Output
 from threefold.cli.store.new_key import complete_new_store
 from threefold.cli.store.run import _trouble
 from threefold.cli.up import missing_secrets
 from threefold.cli.up.options import UpOptions
+from threefold.health.monitor.faults import of_stores
+from threefold.host.init.settings_change import store_secret
 from threefold.kernel.errors import BadInput, Refused
-from threefold.operations.monitoring.faults import of_stores
-from threefold.operations.upkeep.inventory import StoreStatus, _measure_latency
-from threefold.setup.settings_change import store_secret
+from threefold.settings.components import store_configs
+from threefold.settings.no_credentials import credential_remedies, credential_warnings
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.toml_tables import to_text, with_store
 from threefold.storage.stores.opening import open_store
+from threefold.upkeep.scrub.inventory import StoreStatus, _measure_latency
 
 
 def add_successor(config: Path, port: int, reference: str) -> None:

@@ -12,16 +12,17 @@ from typing import Any, cast
 import pytest
 
 from tests.support.storage.memory import MemoryStore
-from threefold.assembly.bootstrap.components import Components
 from threefold.cli.store import replace as store_replace
 from threefold.cli.store.options import ReplaceOptions
-from threefold.engine.health.beacon import StoreLine
-from threefold.engine.protect.store_replacement import change_membership
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
+from threefold.protect.leader.store_replacement import change_membership
+from threefold.protect.reports.leader_beacon import StoreLine
+from threefold.settings.components import Components
+from threefold.settings.deployment import Deployment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
@@ -32,7 +33,6 @@ from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import Gone, Unknown
-from threefold.workflows.deployment import Deployment
 
 KEYRING, CLOCK = Keyring(bytes(32)), SystemClock()
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sites.protect_process import Site, site
-from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.settings.sections import load
 from threefold.cli.shared.output import Output
 from threefold.cli.up.production import ProductionCheck
-from threefold.setup.home import Home
+from threefold.settings.components import primary_of
+from threefold.settings.home import Home
+from threefold.settings.sections.sections import load
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from tests.support import forked
 from tests.support.command_line import last_line, place, threefold
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S
-from threefold.setup.home import Home
+from threefold.settings.home import Home
 
 __all__ = ["place"]  # a fixture
 

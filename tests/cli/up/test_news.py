@@ -9,16 +9,16 @@ import pytest
 from tests.cli.status.test_summary import ALL, GOING_ON
 from tests.support.plain_output import assert_plain
 from tests.support.statuses import status_of
-from threefold.assembly.telemetry import LineHandler
 from threefold.cli.shared.output import Output
 from threefold.cli.up.log_printer import LogPrinter
 from threefold.cli.up.news import News
-from threefold.engine.health.judgement import Health
-from threefold.engine.health.protection import Assessment, Commits, Protection
+from threefold.health.monitor.condition import Condition
+from threefold.health.monitor.state_log import StateLog
+from threefold.health.rules.judgement import Health
+from threefold.health.rules.protection import Assessment, Commits, Protection
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.operations.monitoring.condition import Condition
-from threefold.operations.monitoring.state_log import StateLog
-from threefold.setup.home_folder import HomeFolder
+from threefold.kernel.process.log_format import LineHandler
+from threefold.settings.home_folder import HomeFolder
 
 
 class Up:

@@ -19,11 +19,11 @@ from tests.support.forked import Forked
 from tests.support.waiting import until
 from threefold.cli.shared.output import Output
 from threefold.cli.up import resident
-from threefold.setup.create import create_home, random_ports
-from threefold.setup.home_folder import HomeFolder
-from threefold.supervisor import hand_over, shutdown
-from threefold.supervisor.processes import running_pid
-from threefold.supervisor.up_lock import is_free
+from threefold.host.init.create import create_home, random_ports
+from threefold.host.up import hand_over, shutdown
+from threefold.host.up.processes import running_pid
+from threefold.host.up.up_lock import is_free
+from threefold.settings.home_folder import HomeFolder
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 
@@ -35,10 +35,10 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.cli.up import foreground, shrink
 from threefold.kernel.clock import SystemClock
-from threefold.setup.home import Home
-from threefold.supervisor.restarts import RestartCallbacks
-from threefold.supervisor.schedule import Schedule
-from threefold.supervisor.up_lock import hold_up_lock
+from threefold.settings.home import Home
+from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.schedule import Schedule
+from threefold.host.up.up_lock import hold_up_lock
 home, output = Home.at(Path(sys.argv[1])), Output(as_json=True)
 reports = RestartCallbacks(output.warn, output.note)
 schedule = Schedule(home.schedule_file, "crm", SystemClock(), reports)

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from threefold.assembly.settings.sections import Settings, System
 from threefold.cli.shared.output import Output
 from threefold.cli.up import foreground as up_run
 from threefold.kernel.errors import Refused
-from threefold.setup.home import Home
+from threefold.settings.home import Home
+from threefold.settings.sections.sections import Settings, System
 
 
 class _Stack:

@@ -8,12 +8,12 @@ from tests.support.plain_output import unwrapped
 from tests.support.postgres.cluster import cluster
 from tests.support.sites.protect_process import site
 from tests.support.waiting import Polls
-from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.settings.sections import load
 from threefold.cli.shared.output import Output
 from threefold.cli.up.production import ProductionCheck
 from threefold.kernel.errors import Refused
-from threefold.setup.home import Home
+from threefold.settings.components import primary_of
+from threefold.settings.home import Home
+from threefold.settings.sections.sections import load
 
 pytestmark = pytest.mark.slow
 

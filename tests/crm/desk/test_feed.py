@@ -12,10 +12,10 @@ import pytest
 from tests.support.crm.desk import SITE, Desk
 from tests.support.crm.outreach import loops, outreach_desk
 from tests.support.crm.smtp_server import smtp_server
+from threefold.features.desk.queries import choose_queries
+from threefold.features.desk.reading import read_feed
 from threefold.kernel.errors import BadInput
 from threefold.kernel.protocols.desk_protocol import FeedResult
-from threefold.operations.desk.queries import choose_queries
-from threefold.operations.desk.reading import read_feed
 from threefold_crm.datalog import verification
 from threefold_crm.desk.feed import is_many
 from threefold_crm.edge.background import running_tasks

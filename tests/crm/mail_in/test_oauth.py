@@ -18,10 +18,10 @@ from tests.support.crm.mail_sender import answer, new_case, sender
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.token_server import CLIENT_SECRET, USER, oauth_smtp, token_server
-from threefold.assembly.settings.sections import load_crm
+from threefold.host.systemd.system_settings import read_system
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.service.system_settings import read_system
+from threefold.settings.sections.sections import load_crm
 from threefold_crm.mail_in.imap import Folder
 from threefold_crm.mail_in.mailbox import MailboxReader
 from threefold_crm.wiring.mail import mailbox_of, smtp_server_of

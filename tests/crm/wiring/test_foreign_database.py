@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.postgres.cluster import cluster
-from threefold.assembly.settings.sections import CrmSettings
 from threefold.kernel.errors import Refused
+from threefold.settings.sections.sections import CrmSettings
 from threefold_crm.wiring.server import prepare
 
 

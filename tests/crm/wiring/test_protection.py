@@ -10,17 +10,17 @@ from typing import Any
 import pytest
 
 from tests.support.waiting import delay
-from threefold.engine.failover.switching.steps import Switches
-from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import Effect, commit_finding
-from threefold.engine.health.judgement import Core, Surroundings, judge
-from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
+from threefold.features.failover.switching.steps import Switches
+from threefold.health.rules.judgement import Core, Surroundings, judge
+from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
+from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.operations.status.system_status import ProtectionStatus, Sites
+from threefold.protect.primary.commit_wait import Effect, commit_finding
+from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.ui.printing.protection_words import Level
 from threefold_crm.model.protection import ProtectionState, WaitCause
 from threefold_crm.model.serving_site import ServingSite

@@ -19,12 +19,21 @@ SOURCES = sorted((ROOT / "src").rglob("*.py"))
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 IMPURE = ("asyncio", "obstore", "psycopg", "random", "time", "threefold.kernel.clock")
 # Modules with I/O whose data classes and protocols pure modules import. The chain of imports ends there.
-WITH_TYPES = """
-    threefold_crm.demo.questions threefold_crm.request_context engine.failover.agent_beacon engine.health.beacon
-    engine.recover.plan.log engine.health.files_beacon engine.standby.position engine.undo.alerts.beacon
-    operations.drill.application operations.drill.new_machine operations.monitoring.faults storage.quorum.upgrade_notice
-    engine.recover.wal.stop_point
-"""
+WITH_TYPES = (
+    "threefold.features.drill.application",
+    "threefold.features.drill.new_machine",
+    "threefold.features.failover.agent_beacon",
+    "threefold.features.standby.position",
+    "threefold.features.undo.alerts.beacon",
+    "threefold.health.monitor.faults",
+    "threefold.protect.reports.files_beacon",
+    "threefold.protect.reports.leader_beacon",
+    "threefold.recover.plan.log",
+    "threefold.recover.wal.stop_point",
+    "threefold.storage.quorum.upgrade_notice",
+    "threefold_crm.demo.questions",
+    "threefold_crm.request_context",
+)
 
 
 def module_name(path: Path) -> str:
@@ -48,8 +57,8 @@ def test_imports_follow_the_layers() -> None:
 def test_pure_modules_use_no_clock_random_numbers_network_or_database() -> None:
     """A module is pure if its docstring says so. The rule includes what it imports through other modules."""
     graph = grimp.build_graph(*PACKAGES, include_external_packages=True, cache_dir=None)
-    for module in WITH_TYPES.split():
-        graph.remove_module(module if module.startswith(PACKAGES) else f"threefold.{module}")
+    for module in WITH_TYPES:
+        graph.remove_module(module)
     impure = set().union(*map(graph.find_downstream_modules, IMPURE))
     pure = {module_name(path) for path in SOURCES if re.search(r"\bPure\b", docstring(path))}
     assert len(pure) > 200

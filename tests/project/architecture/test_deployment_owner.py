@@ -1,4 +1,4 @@
-"""Checks that no module guesses how a system is run. workflows/deployment.py and kernel/installation.py answer that."""
+"""Checks that no module guesses how a system is run. settings/deployment.py and kernel/installation.py answer that."""
 
 import re
 
@@ -7,48 +7,48 @@ import pytest
 from tests.support import ROOT
 
 INSTALLATION = "kernel/installation.py"
-READER = "workflows/deployment_reader.py"
+READER = "settings/deployment_reader.py"
 # Each sign of how a system is run, and the modules that may use it. All but the owner say why.
 USERS = {
     r"THREEFOLD_IMAGE": {INSTALLATION},
     r"get\(.THREEFOLD_SYSTEMS_DIR|environ\[.THREEFOLD_SYSTEMS_DIR": {INSTALLATION},
     r"/run/systemd/system\b": {
         INSTALLATION,
-        "service/database_service.py",  # looks for units there
+        "host/systemd/database_service.py",  # looks for units there
     },
     r"\bAS_SERVICE\b": {
-        "supervisor/up_lock.py",
-        "service/system_services.py",  # sets the variable
+        "host/up/up_lock.py",
+        "host/systemd/system_services.py",  # sets the variable
     },
     r"local_files\.UP_LOCK": {
         READER,
-        "supervisor/up_lock.py",  # holds the lock
-        "service/folder_services.py",  # reads its owner
-        "service/shell_variables.py",  # finds the process that holds it
-        "service/system_services.py",  # lets a unit write it
+        "host/up/up_lock.py",  # holds the lock
+        "host/systemd/folder_services.py",  # reads its owner
+        "host/systemd/shell_variables.py",  # finds the process that holds it
+        "host/systemd/system_services.py",  # lets a unit write it
     },
     r"local_files\.SCHEDULE": {
         READER,
-        "setup/home_folder.py",  # gives `up` the path
-        "service/folder_services.py",  # reads its owner
+        "settings/home_folder.py",  # gives `up` the path
+        "host/systemd/folder_services.py",  # reads its owner
     },
     r"schedule_file\b.*exists|exists\(.*schedule_file": set(),
     r"[=!]= .*local_files\.MASTER_KEY|master [=!]= ": {
         READER,
-        "assembly/bootstrap/files_secrets.py",  # keeps the whole folder of `init` out of every set of files
+        "protect/files/wiring/files_secrets.py",  # keeps the whole folder of `init` out of every set of files
     },
     r"data_dir\S* [=!]= .*(local_files\.PRIMARY|\"primary\")": {
         READER,
-        "setup/from_stores/folder.py",  # edits stored settings before a folder exists
+        "host/init/from_stores/folder.py",  # edits stored settings before a folder exists
     },
     r"exists\(.*POSTGRES_PASSWORD|POSTGRES_PASSWORD\)\.(exists|is_file)": {
         READER,
-        "supervisor/shutdown.py",  # stops the servers also if the settings are lost
+        "host/up/shutdown.py",  # stops the servers also if the settings are lost
     },
     r"\"ExecStart=?\"": {
         READER,
-        "service/unit_folder.py",  # manages Threefold's units, also those that are not enabled
-        "service/database_starters.py",  # reads the units of PostgreSQL
+        "host/systemd/unit_folder.py",  # manages Threefold's units, also those that are not enabled
+        "host/systemd/database_starters.py",  # reads the units of PostgreSQL
         "cli/service/package_removal.py",  # finds the systems that the package has run
     },
 }

@@ -18,12 +18,12 @@ from threefold.cli.main import _VERBS, commands_of
 WORK = sorted({options.work.partition(":")[0] for verb in _VERBS for options in commands_of(verb).values()})
 # Modules that assemble something large, and the only commands that may import them at their start.
 USERS = {
-    "threefold.engine.failover.agent": {"failback.run", "failover.run", "standby.run"},
-    "threefold.engine.protect.run": {"protect.run"},
-    "threefold.engine.recover.run": {"drill.run", "recover.run"},
-    "threefold.engine.undo.service": {"records.changes", "records.run", "records.serve"},
-    "threefold.operations.drill.runner": {"drill.run"},
-    "threefold.supervisor.stack": {"demo.run"},
+    "threefold.features.failover.agent": {"failback.run", "failover.run", "standby.run"},
+    "threefold.protect.leader.run": {"protect.run"},
+    "threefold.recover.run": {"drill.run", "recover.run"},
+    "threefold.features.undo.service": {"records.changes", "records.run", "records.serve"},
+    "threefold.features.drill.runner": {"drill.run"},
+    "threefold.host.up.stack": {"demo.run"},
     "threefold_crm.wiring.server": {"crm.run"},
 }
 
@@ -76,7 +76,7 @@ def test_a_resident_program_loads_no_library_that_it_can_do_without(program: str
 
 def test_the_watcher_learns_the_tables_of_the_crm_without_its_web_framework() -> None:
     program = (
-        "import sys; from threefold.assembly.bootstrap.crm_plugin import installed_crm; "
+        "import sys; from threefold.features.crm_plugin import installed_crm; "
         "installed_crm().internal_tables(); assert 'starlette' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", program], check=True)

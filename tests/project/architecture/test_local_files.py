@@ -16,7 +16,7 @@ WORDS = {name for name in NAMES if re.fullmatch(r"[a-z-]+", name)}
 OTHER_USES = {
     ("threefold/cli/drill/from_sheet.py", "drills"),  # in the current folder
     ("threefold/kernel/disk/spare_files.py", ".spare"),  # the suffix of each file in that folder
-    ("threefold/operations/drill/workspace.py", "run"),  # in a drill's work folder
+    ("threefold/features/drill/workspace.py", "run"),  # in a drill's work folder
 }
 
 

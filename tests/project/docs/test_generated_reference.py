@@ -11,10 +11,10 @@ import typer
 from pydantic import Field
 from tools.manual import findings, generated, metrics, renew, settings, tables
 
-from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.values import Duration, Reference, Section, duration
 from threefold.cli.main import make_app
-from threefold.workflows.checks.finding_kinds import FINDING_KINDS
+from threefold.health.checks.finding_kinds import FINDING_KINDS
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.values import Duration, Reference, Section, duration
 
 
 @pytest.mark.parametrize("name", ["checks.md", "configuration.md", "metrics.md"])

@@ -14,7 +14,7 @@ from tests.support.applications.odoo_tables import attach, create_database
 from tests.support.docs.own_site import application
 from tests.support.docs.terminal import UP
 from tests.support.waiting import until
-from threefold.engine.health.applications import Application, presets
+from threefold.protect.applications.known_applications import Application, presets
 
 
 @pytest.mark.slow

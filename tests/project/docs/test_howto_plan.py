@@ -11,7 +11,7 @@ from tests.support.docs.pages import blocks
 from tests.support.docs.terminal import terminal
 from tests.support.ports import free_port
 from tests.support.sites.offsite_plan import plan_site
-from threefold.assembly.settings.web import Plan
+from threefold.settings.sections.web import Plan
 
 PAGE = "docs/howto/keep-the-plan-at-hand.md"
 

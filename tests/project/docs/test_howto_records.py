@@ -32,7 +32,7 @@ async def test_take_back_a_wrong_change() -> None:
         assert "public.customers, key 17" in await guide.run()
         assert f"deleted by transaction {deleted}" in await guide.run()
         await guide.to("threefold records undo 7430 --restore-files")
-        guide.skip("threefold records undo")  # tests/engine/undo/test_files.py runs it
+        guide.skip("threefold records undo")  # tests/features/undo/test_files.py runs it
         await guide.to("threefold records serve")
         assert await here.sql("SELECT city, count(*) FROM customers GROUP BY 1 ORDER BY 1") == [
             ("Lisbon", 1),

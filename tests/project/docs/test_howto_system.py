@@ -14,7 +14,7 @@ from tests.support.docs.terminal import UP, Terminal, Typed, terminal
 from tests.support.ports import free_port
 from tests.support.processes import until
 from tests.support.waiting import midday_zone
-from threefold.setup.home import Home
+from threefold.settings.home import Home
 
 
 class System:

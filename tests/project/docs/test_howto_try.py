@@ -11,7 +11,7 @@ from tests.support.docs.guide import Guide
 from tests.support.docs.terminal import UP, Terminal, terminal
 from tests.support.ports import free_port
 from tests.support.processes import until
-from threefold.setup.home import Home
+from threefold.settings.home import Home
 
 PAGE = "docs/howto/try-it-out.md"
 

@@ -8,8 +8,8 @@ from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import own
 from tests.support.docs.pages import blocks
 from tests.support.waiting import until
-from threefold.assembly.settings.sections import load
-from threefold.workflows.guard_process import guard_pid, stop_guard
+from threefold.protect.guard.guard_process import guard_pid, stop_guard
+from threefold.settings.sections.sections import load
 
 
 @pytest.mark.slow

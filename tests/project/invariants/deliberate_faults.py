@@ -4,7 +4,7 @@
 
     [[fault]]
     name = "a time-out counts as absent"
-    test = "tests/engine/recover/test_faults.py::test_name[18]"   # one case; every CI run then includes it
+    test = "tests/recover/test_faults.py::test_name[18]"   # one case; every CI run then includes it
     fails_with = "a regular expression"                           # in its report; shows that it fails for this fault
 
     [[fault.edit]]

@@ -10,16 +10,16 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, StoredData, initialize_stores
 from tests.support.waiting import outlast
-from threefold.engine.health import rollbacks
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.notes import Doubt
+from threefold.protect.reports import rollbacks
+from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.storage.quorum.object_keys import FORMAT, slot_key
 from threefold.storage.quorum.receipts import rollback_reason
 from threefold.storage.quorum.trim import trim
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import Unknown, Unreadable
-from threefold.workflows.disaster.rolled_back import without_rolled_back
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -17,8 +17,8 @@ from tests.support.storage.stored_data import (
     keys_of,
 )
 from tests.support.waiting import outlast
-from threefold.engine.protect.fill import fill
 from threefold.kernel.errors import Damaged
+from threefold.protect.leader.fill import fill
 from threefold.storage.quorum.object_keys import FORMAT, bundled_slot_keys, short_bundle_key, slot_key
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores.store import Unknown

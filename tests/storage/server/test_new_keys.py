@@ -12,15 +12,15 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.server_process import BUCKET
 from tests.support.virtual_time import virtual_time
 from tests.support.waiting import until
-from threefold.assembly.bootstrap.components import open_stores
-from threefold.assembly.bootstrap.files_bucket import open_bucket
-from threefold.assembly.bootstrap.files_secrets import KnownStoreKeys
-from threefold.assembly.bootstrap.no_credentials import missing_identity
-from threefold.assembly.settings.files import FileSet
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.variables_file import LOADED_FILE
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import discard_event
+from threefold.protect.files.wiring.files_bucket import open_bucket
+from threefold.protect.files.wiring.files_secrets import KnownStoreKeys
+from threefold.settings.components import open_stores
+from threefold.settings.no_credentials import missing_identity
+from threefold.settings.sections.files import FileSet
 from threefold.storage.stores import new_keys
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY

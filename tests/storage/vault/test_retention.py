@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from threefold.kernel.lsn import Lsn
-from threefold.operations.upkeep.reachability import Survey, decide_prune
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.pack import pack_key
 from threefold.storage.vault.page_damage import DamagedFile
 from threefold.storage.vault.retention import RetentionPolicy, kept, window_begin
+from threefold.upkeep.prune.reachability import Survey, decide_prune
 
 T0 = datetime(2026, 11, 1, tzinfo=UTC)
 SEGMENT = 2**24

@@ -9,20 +9,18 @@ import pytest
 from tests.support.storage.changing_database import DAY, ChangingDatabase, UnavailableStore, sparse_database
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, flip_bit
-from threefold.engine.recover.plan.log import open_quorum_log
-from threefold.engine.recover.verification.findings import (
-    costs_recovery,
-)
-from threefold.engine.recover.verification.verify import verify_stored
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.output.progress import NoProgress
-from threefold.operations.upkeep.scrub import Scrub
+from threefold.recover.plan.log import open_quorum_log
+from threefold.recover.verification.findings import costs_recovery
+from threefold.recover.verification.verify import verify_stored
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Gone, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, snapshot_key
 from threefold.storage.vault.revisions import original
+from threefold.upkeep.scrub.scrub import Scrub
 
 
 class FailingReads(MemoryStore):

@@ -13,15 +13,15 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.settings.sections import load
-from threefold.engine.production.stored_chain import StoredChain
-from threefold.engine.production.succession import Cause, Succession
 from threefold.kernel.crypto.wrapped_keys import Passphrase
-from threefold.operations.upkeep import rewrap
+from threefold.protect.production.stored_chain import StoredChain
+from threefold.protect.production.succession import Cause, Succession
+from threefold.settings.components import Components, open_parts
+from threefold.settings.sections.sections import load
+from threefold.settings.stored_settings import put_settings, read_newest
 from threefold.storage.kinds import KINDS
 from threefold.storage.stores.store import CreateResult, Full, ObjectStore, list_keys
-from threefold.workflows.disaster.stored_settings import put_settings, read_newest
+from threefold.upkeep.keys import rewrap
 
 _RANSOM = b"pay for your data"
 

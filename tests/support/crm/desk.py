@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from functools import partial
 
 from tests.support.crm.database import Crm, crm
+from threefold.features.desk.queries import Queries
+from threefold.features.desk.reading import read_feed
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
-from threefold.operations.desk.queries import Queries
-from threefold.operations.desk.reading import read_feed
 from threefold_crm.desk.site_link import LinkDeps, SiteLink
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger

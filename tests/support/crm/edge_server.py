@@ -30,8 +30,8 @@ from tests.support.key_derivation import REAL_PASSWORD_HASHER
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.waiting import Polls, TimedOut, forever
-from threefold.assembly import telemetry
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.process import log_format
 from threefold_crm.edge import gate, invitations, passwords
 from threefold_crm.edge.app import AppDeps, Pages, create_app, edge_migrations
 from threefold_crm.edge.components import Rates
@@ -185,7 +185,7 @@ async def edge_crm(**settings: Any) -> AsyncIterator[Crm]:
 
 
 def serve(dsn: str, port: int, origin: str, settings: dict[str, Any]) -> None:
-    telemetry.configure(quiet=True)
+    log_format.configure(quiet=True)
     if settings.get("real_password_hash"):
         passwords._HASHER = REAL_PASSWORD_HASHER
     gate.LINGER_SECONDS = settings.get("linger", gate.LINGER_SECONDS)

@@ -14,12 +14,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from tests.support.failover.situations import AWAY, HOME, STORES, THIRD
-from threefold.engine.failover.detection.awake_clock import AwakeClock
-from threefold.engine.failover.detection.detector import SiteDetector
-from threefold.engine.failover.detection.diagnosis import Diagnosis
-from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
-from threefold.engine.failover.detection.last_reply import LastReply
-from threefold.engine.failover.detection.monitor_report import (
+from threefold.features.failover.detection.awake_clock import AwakeClock
+from threefold.features.failover.detection.detector import SiteDetector
+from threefold.features.failover.detection.diagnosis import Diagnosis
+from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
+from threefold.features.failover.detection.last_reply import LastReply
+from threefold.features.failover.detection.monitor_report import (
     LeaderObservation,
     MonitorReport,
     PostgresObservation,

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from threefold.engine.failover.agent_beacon import AgentStatus
-from threefold.engine.failover.switching.steps import Step, StepKind, Switch
-from threefold.engine.health.beacon import LeaderStatus
+from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.switching.steps import Step, StepKind, Switch
 from threefold.kernel.lsn import Lsn
+from threefold.protect.reports.leader_beacon import LeaderStatus
 
 AT = "2026-11-30T03:00:00+00:00"
 _ORDER = ("ordered", "fenced", "promoting", "serving", "protected")

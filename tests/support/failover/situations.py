@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from threefold.engine.failover.detection.detector import SiteDetector
-from threefold.engine.failover.detection.diagnosis import Diagnosis
-from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
-from threefold.engine.failover.detection.monitor_report import (
+from threefold.features.failover.detection.detector import SiteDetector
+from threefold.features.failover.detection.diagnosis import Diagnosis
+from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
+from threefold.features.failover.detection.monitor_report import (
     LeaderObservation,
     MonitorReport,
     PostgresObservation,

@@ -32,7 +32,7 @@ def check_query(
         "input_series": [{"series": name, "values": values} for name, values in series.items()],
         "promql_expr_test": [{"expr": query, "eval_time": f"{step * step_s}s", "exp_samples": samples}],
     }
-    rules = str(files("threefold.operations.monitoring") / "rules.yml")
+    rules = str(files("threefold.health.monitor") / "rules.yml")
     file = folder / "test.yml"
     file.write_text(yaml.safe_dump({"rule_files": [rules], "evaluation_interval": f"{step_s}s", "tests": [test]}))
     done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)

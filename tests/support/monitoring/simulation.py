@@ -12,18 +12,18 @@ from itertools import count
 import pytest
 
 from tests.support.storage.memory import MemoryStore
-from threefold.engine.health.beacon import LeaderStatus, StoreLine, write_leader
-from threefold.engine.health.commit_wait import CommitReport
+from threefold.health.alerts.notifier import Notifier
+from threefold.health.monitor.check_runner import CheckRunner
+from threefold.health.monitor.job_checks import JobChecks, JobRecords
+from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.monitor.system_monitor import MonitorLimits, SystemMonitor
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import discard_event
-from threefold.operations.monitoring.check_runner import CheckRunner
-from threefold.operations.monitoring.job_checks import JobChecks, JobRecords
-from threefold.operations.monitoring.notifier import Notifier
-from threefold.operations.monitoring.store_access import StoreAccess
-from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
+from threefold.protect.primary.commit_wait import CommitReport
+from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine, write_leader
 from threefold.storage.quorum.object_keys import FORMAT, slot_key
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Unknown
@@ -153,7 +153,7 @@ class World:
 @pytest.fixture
 async def world(monkeypatch):
     made = World()
-    monkeypatch.setattr("threefold.operations.monitoring.notifier.deliver", made.deliver)
+    monkeypatch.setattr("threefold.health.alerts.notifier.deliver", made.deliver)
     yield made
     for task in made.tasks:
         task.cancel()

@@ -30,9 +30,9 @@ from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import SUPERUSER, Cluster, cluster
 from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.waiting import HANG_S, delay, observe
-from threefold.assembly.bootstrap.source import copy_condition
-from threefold.assembly.settings.sections import load
-from threefold.engine.source.assessment import CopyCondition
+from threefold.features.managed_database.assessment import CopyCondition
+from threefold.features.managed_database.source_wiring import copy_condition
+from threefold.settings.sections.sections import load
 
 SOURCE_PASSWORD = 'hidden:by\\the "provider", $HOME'
 STANDBY_NAME = "threefold_source_crm"

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import psutil
 
+from threefold.host.systemd.systemctl import systemctl
+from threefold.host.systemd.units import values_of
 from threefold.kernel.disk.variables_file import read_variables
 from threefold.kernel.installation import systemd_runs
-from threefold.service.systemctl import systemctl
-from threefold.service.units import values_of
 
 
 class SystemdUnit:

@@ -13,11 +13,11 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.storage.documents import FailingStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
-from threefold.assembly.bootstrap.calls import call_switch_of
-from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.settings.sections import Settings, load
-from threefold.operations.calls.switch import CallSwitch
-from threefold.operations.calls.switch_record import CallRecord, Centre
+from threefold.features.calls.calls_wiring import call_switch_of
+from threefold.features.calls.switch import CallSwitch
+from threefold.features.calls.switch_record import CallRecord, Centre
+from threefold.settings.components import Components
+from threefold.settings.sections.sections import Settings, load
 from threefold_crm.demo.telephone import KamailioSystem, find_kamailio, telephone_system
 
 needs_kamailio = pytest.mark.skipif(find_kamailio() is None, reason="needs Debian's package kamailio")

@@ -14,10 +14,10 @@ from tests.support.monitoring.receivers import Hook, webhook
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.waiting import until
-from threefold.assembly.settings.sections import load
+from threefold.protect.guard.guard_process import stop_guard
+from threefold.settings.sections.sections import load
 from threefold.storage.quorum.declarations import Declared, list_declarations
 from threefold.storage.quorum.period_keys import PERIODS
-from threefold.workflows.guard_process import stop_guard
 
 BOTH = "FIRST 2 (threefold, threefold_files)"
 _ROLE = f"""SET synchronous_commit = local; CREATE TABLE uploads (path text PRIMARY KEY);

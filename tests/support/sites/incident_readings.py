@@ -8,14 +8,14 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from threefold.engine.failover.agent_beacon import AgentStatus
-from threefold.engine.failover.switching.steps import Step, StepKind, Switch, Switches
-from threefold.operations.calls.switch_record import CallRecord
-from threefold.operations.offsite_plan import call_rules, failures, timeline
-from threefold.operations.offsite_plan.copies import Position
-from threefold.operations.offsite_plan.failures import SiteFacts
-from threefold.operations.offsite_plan.stored_plan import Reading
-from threefold.operations.offsite_plan.timeline import Entry, Ids, Incident
+from threefold.features.calls.switch_record import CallRecord
+from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.switching.steps import Step, StepKind, Switch, Switches
+from threefold.features.plan import call_rules, failures, timeline
+from threefold.features.plan.copies import Position
+from threefold.features.plan.failures import SiteFacts
+from threefold.features.plan.stored_plan import Reading
+from threefold.features.plan.timeline import Entry, Ids, Incident
 
 IDS = Ids(UUID(int=1))
 START = datetime(2026, 3, 10, 9, tzinfo=UTC)

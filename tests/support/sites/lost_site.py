@@ -19,8 +19,8 @@ from unittest.mock import patch
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster
 from tests.support.processes import VERB, Process, Storage
 from tests.support.waiting import midday_zone, until
-from threefold.assembly.bootstrap.components import open_stores
-from threefold.assembly.settings.sections import load
+from threefold.settings.components import open_stores
+from threefold.settings.sections.sections import load
 from threefold.storage.stores.store import list_keys
 
 PASSPHRASE = "correct horse battery staple"

@@ -22,8 +22,8 @@ from tests.support.crm.plan_world import words
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster
 from tests.support.sites.protect_process import Process, Site, site, until
+from threefold.features.plan.plan_wiring import link_of
 from threefold.kernel.clock import SystemClock
-from threefold.workflows.offsite_plan import link_of
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.readiness.plan import entries, versions

@@ -27,17 +27,17 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.postgres.commit_clients import CommitClients, commit_clients
 from tests.support.processes import VERB, Process, Storage
 from tests.support.waiting import HANG_S, Failed, Polls, TimedOut, delay, next_poll, until
-from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.settings.sections import load
-from threefold.engine.health.beacon import LeaderStatus, find_leader
-from threefold.engine.recover.folder.marker import MARKER
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_size, segment_name
+from threefold.protect.reports.idle_leader import awake_leader
+from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
+from threefold.recover.folder.marker import MARKER
+from threefold.settings.components import Components, open_parts
+from threefold.settings.sections.sections import load
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores.store import Page
-from threefold.workflows.idle_leader import awake_leader
 
 # Tests import all names for a site from this module.
 __all__ = [

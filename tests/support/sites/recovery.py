@@ -16,13 +16,6 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
-from threefold.engine.recover.plan.log import LogOpener, OpenLog
-from threefold.engine.recover.plan.targets import Target
-from threefold.engine.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
-from threefold.engine.recover.run import recover
-from threefold.engine.snapshot.parent import Incremental
-from threefold.engine.snapshot.run import SnapshotInfo, take_snapshot
-from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
@@ -31,6 +24,13 @@ from threefold.postgres.binaries import find_binaries
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import segment_name
 from threefold.postgres.wal.timeline import parse_history
+from threefold.protect.snapshot.parent import Incremental
+from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
+from threefold.protect.snapshot.server_record import record_server
+from threefold.recover.plan.log import LogOpener, OpenLog
+from threefold.recover.plan.targets import Target
+from threefold.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
+from threefold.recover.run import recover
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.assembly.settings.sections import Settings, load
+from threefold.settings.sections.sections import Settings, load
 
 GOOD = """
 [system]

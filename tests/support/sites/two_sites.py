@@ -23,11 +23,11 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
 from tests.support.waiting import TimedOut
-from threefold.assembly.bootstrap.components import journal_of
-from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
-from threefold.engine.failover.switching.files_agents import stop_agent
-from threefold.engine.failover.switching.steps import Switch
+from threefold.features.failover.agent_beacon import AgentStatus, read_agent
+from threefold.features.failover.switching.files_agents import stop_agent
+from threefold.features.failover.switching.steps import Switch
 from threefold.postgres.server.process import Server
+from threefold.settings.components import journal_of
 
 HOME, AWAY, THIRD = "karachi", "eu", "third"
 
@@ -35,8 +35,8 @@ HOME, AWAY, THIRD = "karachi", "eu", "third"
 DIES = (
     """
 import os
-from threefold.engine.failover.switching import switch
-from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.features.failover.switching import switch
+from threefold.features.failover.switching.journal import SwitchJournal
 when, at = os.environ["DIE_AT"].split(":")
 propose, to_serving = SwitchJournal.propose, switch.to_serving
 async def dying(self, about, kind, **facts):

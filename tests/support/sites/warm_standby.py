@@ -17,12 +17,12 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import Site, until
 from tests.support.sites.recovery import RecordedProgress
-from threefold.assembly.bootstrap.components import Components
-from threefold.engine.standby.copy import CopyDeps
-from threefold.engine.standby.server import StandbyPlace
-from threefold.engine.standby.warm_standby import Standby
+from threefold.features.standby.copy import CopyDeps
+from threefold.features.standby.server import StandbyPlace
+from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
+from threefold.settings.components import Components
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import fence

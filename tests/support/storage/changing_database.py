@@ -30,9 +30,6 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune
-from threefold.operations.upkeep.prune_report import PruneReport
-from threefold.operations.upkeep.sparse import Thresholds
 from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
@@ -41,6 +38,9 @@ from threefold.storage.vault.manifest import File, Manifest, Summary, new_snapsh
 from threefold.storage.vault.pack import ChunkLocation, PackBuilder
 from threefold.storage.vault.retention import RetentionPolicy, kept
 from threefold.storage.vault.revisions import original
+from threefold.upkeep.prune.prune import Prune
+from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.sparse import Thresholds
 
 T = TypeVar("T")
 HOUR = timedelta(hours=1)

@@ -12,9 +12,6 @@ from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, Ep
 from tests.support.waiting import delay
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune
-from threefold.operations.upkeep.prune_report import PruneReport
-from threefold.operations.upkeep.sparse import Thresholds
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Branch, Moment
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
@@ -26,6 +23,9 @@ from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import snapshot_key
 from threefold.storage.vault.pack import compress
 from threefold.storage.vault.uploads import Uploads
+from threefold.upkeep.prune.prune import Prune
+from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.sparse import Thresholds
 
 NAME = "attachments"
 _CHANGES_A_DAY = 4

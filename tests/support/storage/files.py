@@ -13,14 +13,14 @@ from pathlib import Path
 
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import until
-from threefold.engine.files.reporting.condition import Condition
-from threefold.engine.files.restoring.doubts import Doubts, doubts_of
-from threefold.engine.files.sources.folder import Folder
-from threefold.engine.files.storing.keeper import Keeper
-from threefold.engine.files.watching.observer import Primary, ProtectedSet
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.files.reporting.condition import Condition
+from threefold.protect.files.restoring.doubts import Doubts, doubts_of
+from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.storing.keeper import Keeper
+from threefold.protect.files.watching.observer import Primary, ProtectedSet
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.set_stores import SetStores

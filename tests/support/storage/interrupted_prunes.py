@@ -10,8 +10,8 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pausing_store import PausingStore
 from tests.support.storage.pruning import DAY, ManualClock, prune
 from tests.support.storage.stored_data import T0, StoredData
-from threefold.operations.upkeep.prune_report import PruneReport
 from threefold.storage.stores.store import ObjectStore
+from threefold.upkeep.prune.prune_report import PruneReport
 
 
 class StoreView(MemoryStore):

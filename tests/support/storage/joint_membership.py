@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.storage.memory import MemoryStore
-from threefold.engine.protect.store_replacement import JoiningStore
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
+from threefold.protect.leader.store_replacement import JoiningStore
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.objects import Codec

@@ -19,12 +19,12 @@ from tests.support.storage.stored_data import (
 )
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune
-from threefold.operations.upkeep.prune_report import PruneReport
-from threefold.operations.upkeep.renew import Renewal, RenewalResult
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
+from threefold.upkeep.prune.prune import Prune
+from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.renew import Renewal, RenewalResult
 
 
 class LockedSystem:

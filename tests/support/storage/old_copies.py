@@ -6,13 +6,13 @@ from collections.abc import Collection, Mapping
 
 from tests.support.storage.pruning import DAY
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, StoredData
-from threefold.engine.recover.plan.replay_plan import choose
-from threefold.engine.recover.plan.targets import Immediate, Latest
-from threefold.operations.upkeep.pinning import Pinning
+from threefold.recover.plan.replay_plan import choose
+from threefold.recover.plan.targets import Immediate, Latest
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.retention import RetentionPolicy
+from threefold.upkeep.prune.pinning import Pinning
 
 WITH_GAPS = RetentionPolicy(pitr=2 * DAY, daily=6, grace=DAY, log_between_copies=False)
 

@@ -8,8 +8,8 @@ from typing import Any
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, StoredData, flip_bit
 from threefold.kernel.output.progress import NoProgress
-from threefold.operations.upkeep.scrub import Scrub, ScrubReport
 from threefold.storage.stores.health import HealthBook
+from threefold.upkeep.scrub.scrub import Scrub, ScrubReport
 
 
 async def scrub(here: StoredData, *, only: str | None = None, fresh: bool = False, **more: Any) -> ScrubReport:

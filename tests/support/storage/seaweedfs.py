@@ -23,7 +23,7 @@ from tests.support.ports import free_port
 from tests.support.storage import products
 from tests.support.storage.store_servers import Server, running
 from tests.support.waiting import Polls, TimedOut
-from threefold.setup.ports import port_problem
+from threefold.host.init.ports import port_problem
 from threefold.storage.stores.opening import StoreConfig
 
 BUCKET = "crm-dr"

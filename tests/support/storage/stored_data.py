@@ -13,11 +13,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from tests.support.storage.memory import MemoryStore
-from threefold.engine.snapshot.needed_log import SnapshotLog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.kernel.lsn import Lsn
+from threefold.protect.snapshot.needed_log import SnapshotLog
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.driver import Driver

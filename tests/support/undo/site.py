@@ -10,9 +10,9 @@ import psycopg
 
 from tests.support.processes import Process
 from tests.support.sites.protect_process import Site, site
-from threefold.assembly.bootstrap.undo import open_records
-from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
-from threefold.engine.undo.service import RecordsService
+from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.features.undo.service import RecordsService
+from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.output.progress import NoProgress
 
 SETTINGS = '[records]\nwork_dir = "work"\nlock_timeout = "1500ms"\n'

@@ -27,11 +27,11 @@ from tests.support.command_line import last_line, place, threefold
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls, midday_zone
-from threefold.assembly.bootstrap.keys import keyring_from
 from threefold.cli.main import make_app, run
+from threefold.host.init.create import create_home, ports_with
 from threefold.kernel.crypto.wrapped_keys import Passphrase, unwrap
-from threefold.setup.create import create_home, ports_with
-from threefold.setup.home import Home
+from threefold.settings.home import Home
+from threefold.settings.master_keys import keyring_from
 
 __all__ = ["place"]  # a fixture
 

@@ -21,7 +21,7 @@ from tests.support import forked
 from tests.support.command_line import last_line, place, threefold
 from tests.support.crm.edge_client import Client
 from tests.support.ports import free_port
-from threefold.setup.home import Home
+from threefold.settings.home import Home
 
 __all__ = ["place"]  # the fixture
 PASSWORD = "a sentence to sign in with"

@@ -22,8 +22,8 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.processes import VERB, Process
 from tests.support.waiting import until
 from threefold.postgres.server.process import Server
-from threefold.setup.home import Home
-from threefold.workflows.guard_process import guard_pid
+from threefold.protect.guard.guard_process import guard_pid
+from threefold.settings.home import Home
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]

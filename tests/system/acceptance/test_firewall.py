@@ -16,9 +16,9 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.sites.lost_site import PASSPHRASE, keys_by_position, machine, sheet_commands, store_options
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.toml_tables import to_text
 from threefold.postgres.server.process import Server
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.toml_tables import to_text
 from threefold.storage.stores.connecting.ledger import FOLDER_VARIABLE
 
 __all__ = ["place"]  # a fixture

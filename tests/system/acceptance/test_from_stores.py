@@ -33,16 +33,16 @@ from tests.support.sites.lost_site import (
 from tests.support.sites.upgrading import earlier_build
 from tests.support.storage import store_servers
 from tests.support.waiting import Polls
-from threefold.assembly.settings.sections import load
 from threefold.cli.init import from_stores
 from threefold.cli.init.terminal import TerminalDialogue
 from threefold.cli.shared.output import Output
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.from_stores.given import given_stores
+from threefold.host.init.from_stores.successor import point_at_recovered
 from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.installation import systemd_runs
 from threefold.postgres.server.process import Server
-from threefold.setup.from_stores.given import given_stores
-from threefold.setup.from_stores.successor import point_at_recovered
-from threefold.setup.init_database.dialogue import Dialogue
+from threefold.settings.sections.sections import load
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]

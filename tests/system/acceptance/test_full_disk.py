@@ -13,10 +13,10 @@ from tests.support.sites.lost_site import machine
 from tests.support.sites.protect_process import site
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, midday_zone, until
-from threefold.assembly.bootstrap.guard import guard_files
-from threefold.setup.home import Home
-from threefold.supervisor.shutdown import servers
-from threefold.workflows.guard_process import guard_pid, stop_guard
+from threefold.host.up.shutdown import servers
+from threefold.protect.guard.guard_process import guard_pid, stop_guard
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.settings.home import Home
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.sites.lost_site import PASSPHRASE, Machine, machine, sheet_commands
 from tests.support.storage.sftp_servers import openssh
 from tests.support.storage.store_servers import keeping_minio
-from threefold.engine.health.active_site import slot_name
 from threefold.postgres.server.process import Server
+from threefold.protect.primary.active_site import slot_name
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]

@@ -25,13 +25,13 @@ from tests.support.sites.lost_site import PASSPHRASE, Machine, keys_by_position,
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import HANG_S, Polls, until
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.toml_tables import to_text, with_store
+from threefold.host.systemd import install
+from threefold.host.systemd.system_services import system_services
+from threefold.host.systemd.system_settings import read_folder
+from threefold.host.systemd.units import Runtime
 from threefold.postgres.server.process import Server
-from threefold.service import install
-from threefold.service.system_services import system_services
-from threefold.service.system_settings import read_folder
-from threefold.service.units import Runtime
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.toml_tables import to_text, with_store
 from threefold.storage.sftp_program import Kept, Tree
 
 __all__ = ["place"]  # a fixture

@@ -25,8 +25,8 @@ from tests.support.command_line import last_line, place, threefold
 from tests.support.console import request
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls
-from threefold.setup.create import create_home, ports_with
-from threefold.setup.home import Home
+from threefold.host.init.create import create_home, ports_with
+from threefold.settings.home import Home
 
 __all__ = ["place"]  # a fixture
 

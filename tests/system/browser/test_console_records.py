@@ -26,8 +26,8 @@ from tests.support.sites.attachments import SETTINGS, WAITS, protect_files
 from tests.support.sites.protect_process import Site, site
 from tests.support.undo.server import ADA, TOKEN, commit, finished, past_copies
 from tests.support.waiting import until
-from threefold.console.jobs.record import load_job
-from threefold.console.restored_files import remove_expired
+from threefold.features.console.jobs.record import load_job
+from threefold.features.console.restored_files import remove_expired
 from threefold_crm.pages.admin.records_client import RecordsClient
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -22,17 +22,17 @@ import pytest_asyncio
 from playwright.async_api import Browser, expect
 from playwright.async_api import Error as BrowserError
 
-from tests.engine.health.test_status import _commit, _run_sql
+from tests.health.status.test_status import _commit, _run_sql
 from tests.support.browser.world import CrmServer, Person, browser_user
 from tests.support.console import RunningConsole, console, request
 from tests.support.ports import free_port
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, outlast, until
-from threefold.assembly.bootstrap.components import open_unchecked
-from threefold.assembly.settings.sections import load
-from threefold.console.systems import CURRENT_S
-from threefold.workflows.status.collector import read_protection
+from threefold.features.console.systems import CURRENT_S
+from threefold.health.status.collector import read_protection
+from threefold.settings.components import open_unchecked
+from threefold.settings.sections.sections import load
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

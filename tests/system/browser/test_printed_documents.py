@@ -9,10 +9,10 @@ import pytest
 
 from tests.support.browser.world import browser_user
 from tests.support.sites.drill_reports import MASTER, drill_result
+from threefold.features.drill.reports.signing import Signer
+from threefold.features.drill.reports.writing import write_files
+from threefold.features.drill.result import Deviation
 from threefold.kernel.crypto.keys import Keyring
-from threefold.operations.drill.reports.signing import Signer
-from threefold.operations.drill.reports.writing import write_files
-from threefold.operations.drill.result import Deviation
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 

@@ -20,9 +20,9 @@ from tests.support.postgres.cluster import folder
 from tests.support.processes import Process
 from tests.support.undo.server import commit, result_of
 from tests.support.waiting import HANG_S, until
-from threefold.setup.create import create_home, ports_with
-from threefold.setup.home import Home
-from threefold.supervisor.processes import accepts_connections
+from threefold.host.init.create import create_home, ports_with
+from threefold.host.up.processes import accepts_connections
+from threefold.settings.home import Home
 from threefold_crm.pages.admin import take_back
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

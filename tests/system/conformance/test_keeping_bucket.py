@@ -14,8 +14,8 @@ from tests.support.ports import free_port
 from tests.support.sites.protect_process import site, until
 from tests.support.storage.files import write_files
 from tests.support.storage.store_servers import KeepingMinio, Server, keeping_minio, tutorial_bucket
-from threefold.engine.protect.log_init import revoke
 from threefold.kernel.clock import SystemClock
+from threefold.protect.leader.log_init import revoke
 from threefold.storage.kinds import unknown_keys
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests

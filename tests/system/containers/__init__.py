@@ -26,5 +26,6 @@
   stores. A recovery has every confirmed commit.
 
 Without a container, a test program runs the units with a full disk, absent stores and DNS, and a promoted PostgreSQL.
-tests/service/test_installation.py follows the guide in a clean Debian root directory, from a wheel and from a git URL.
+tests/host/systemd/test_installation.py follows the guide in a clean Debian root directory, from a wheel and from a git
+URL.
 """

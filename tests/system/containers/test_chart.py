@@ -10,9 +10,9 @@ import pytest
 import yaml
 
 from tests.support.kubernetes import CHART, Object, example, render, run, template
-from threefold.assembly.settings.sections import load
+from threefold.host.up.schedule import JOBS
 from threefold.kernel.version import RELEASE
-from threefold.supervisor.schedule import JOBS
+from threefold.settings.sections.sections import load
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.kubernetes import ControlPlane, Object, control_plane, example
 from tests.support.service.command import threefold
 from tests.support.waiting import Polls
-from threefold.supervisor.schedule import JOBS
+from threefold.host.up.schedule import JOBS
 
 pytestmark = pytest.mark.slow
 

@@ -24,10 +24,10 @@ from tests.system.differential.history import Kill, Kind, Target, Trial, Way
 from tests.system.differential.postgres import Postgres, Wrong, stop_servers
 from tests.system.differential.site import Site, events, failure, kill
 from tests.system.differential.state import read_files, require_state
-from threefold.engine.recover.folder.marker import MARKER
 from threefold.kernel.local_files import store_memory
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import account
+from threefold.recover.folder.marker import MARKER
 
 _LSN = re.compile(r"\b[0-9A-F]{1,8}/[0-9A-F]{1,8}\b")
 # The README of `eject` sets these, for a machine that it does not know.

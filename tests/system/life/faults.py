@@ -34,7 +34,7 @@ FAULTS = [
         fails_with="recovery: .*files are wrong",
         edits=(
             Edit(
-                "threefold/engine/files/storing/keeper.py",
+                "threefold/protect/files/storing/keeper.py",
                 old="slots <= self._recorder.writer.settled",
                 new="slots <= self._recorder.writer.settled + 1",
             ),
@@ -47,7 +47,7 @@ FAULTS = [
         fails_with="recovery: .*files are wrong",
         edits=(
             Edit(
-                "threefold/operations/upkeep/file_sets.py",
+                "threefold/upkeep/prune/file_sets.py",
                 old="    return Horizon(",
                 new="    snapshots = [each for each in snapshots if not each.is_single]\n    return Horizon(",
             ),

@@ -9,8 +9,8 @@ import os
 import sys
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import store_configs
-from threefold.assembly.settings.sections import load
+from threefold.settings.components import store_configs
+from threefold.settings.sections.sections import load
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.store import ObjectStore, list_keys
 

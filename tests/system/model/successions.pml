@@ -82,7 +82,7 @@ inline read_any_two() {
     fi
 }
 
-/* protect/production_gate.py. An attempt that gives up stays blocked at the condition that has failed. */
+/* protect/leader/production_gate.py. An attempt that gives up stays blocked at the condition that has failed. */
 active [EPOCHS] proctype Attempt() {
     byte v, log, length, last, replacement, k;
     bool adds;

@@ -15,7 +15,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.processes import VERB, Process
 from tests.support.waiting import TimedOut, observe, until
-from threefold.engine.failover.agent_beacon import read_agent
+from threefold.features.failover.agent_beacon import read_agent
 from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.slow

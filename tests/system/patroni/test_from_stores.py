@@ -11,8 +11,8 @@ from tests.support.patroni.nodes import Node, merged
 from tests.support.patroni.site import SLOTS, THREEFOLD, PatroniSite, patroni_site
 from tests.support.sites.protect_process import SYNC
 from tests.support.waiting import Polls, TimedOut, until
-from threefold.engine.health.chosen_end import chosen_ends
-from threefold.engine.recover.conf_files.settings_files import of_file
+from threefold.postgres.wal.chosen_end import chosen_ends
+from threefold.recover.conf_files.settings_files import of_file
 
 pytestmark = pytest.mark.slow
 

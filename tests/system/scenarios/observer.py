@@ -17,11 +17,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.waiting import next_poll
-from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.settings.sections import load
-from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.errors import ThreefoldError
+from threefold.settings.components import Components, open_parts
+from threefold.settings.sections.sections import load
 from threefold.storage.stores.store import ObjectStore, Page
 
 _INTERVAL_S = 0.3

@@ -15,13 +15,13 @@ from typing import Any
 
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
-from threefold.engine.guard.folder import GuardFolder
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.guard.policy import Reading
-from threefold.engine.health.agent_links import STAND_IN, WalSender
-from threefold.engine.health.commit_rules import parse_standby_names
-from threefold.engine.production.standing import Server
 from threefold.kernel.errors import Unavailable
+from threefold.protect.guard.folder import GuardFolder
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.guard.policy import Reading
+from threefold.protect.primary.agent_links import STAND_IN, WalSender
+from threefold.protect.primary.commit_rules import parse_standby_names
+from threefold.protect.production.standing import Server
 from threefold.storage.stores.store import Unknown
 
 SYSTEM, TIMELINE = 7, 1

@@ -33,13 +33,13 @@ from tests.system.simulation.guard_model import (
     ModelSession,
     Standby,
 )
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.guard.records import GuardRecords
-from threefold.engine.guard.watch import Guard, Order
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.features import allow_all
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.guard.records import GuardRecords
+from threefold.protect.guard.watch import Guard, Order
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.period_keys import PERIODS
 

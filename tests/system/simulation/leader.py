@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 from tests.system.simulation.active_site import active_switch_number, switch_in_progress
 from tests.system.simulation.wal import ORIGIN, Primary, Timeline
 from tests.system.simulation.world import Execution, Process
-from threefold.engine.failover.switching.step_consensus import read_switches
-from threefold.engine.failover.switching.steps import Switches
+from threefold.features.failover.switching.step_consensus import read_switches
+from threefold.features.failover.switching.steps import Switches
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -234,7 +234,7 @@ class Leader(Client):
         return (yield from leader_change.fence(scope))
 
     def _may_still_lead(self) -> Generator[Any, Any, bool]:
-        """Ensures safety, because it reads the journal after the take-over (protect/candidacy.py)."""
+        """Ensures safety, because it reads the journal after the take-over (protect/leader/candidacy.py)."""
         if not self.run.switches_sites:
             return True
         switches = yield from read_switches(self.run.decision_stores, Switches())

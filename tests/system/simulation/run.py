@@ -20,7 +20,7 @@ from tests.system.simulation.store_replacement import Operator
 from tests.system.simulation.switching import Agent, promoted
 from tests.system.simulation.wal import ORIGIN, Primary, Timeline
 from tests.system.simulation.world import STORES, Faults, World
-from threefold.engine.failover.switching.step_consensus import DecisionStores
+from threefold.features.failover.switching.step_consensus import DecisionStores
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.storage.quorum import walked_entries

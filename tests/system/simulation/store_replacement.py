@@ -155,7 +155,7 @@ class Operator:
         )
 
     def copy(self, leader: Leader, sources: list[SimStore], target: SimStore) -> None:
-        """Copies the objects that count, like protect/fill.py, but in one step. Deferred entries never follow."""
+        """Copies the objects that count, like leader/fill.py, but in one step. Deferred entries never follow."""
         codec, now = self._run.codec, self._world.now
         counts = entry_filter(leader.spans, leader.epoch, lambda: leader.appender.settled_slot)
         for source in sources:

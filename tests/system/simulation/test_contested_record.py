@@ -7,10 +7,10 @@ import random
 import pytest
 
 from tests.system.simulation.production.stores import KEYRING, Line, Stores
-from threefold.engine.production.stored_chain import StoredChain
-from threefold.engine.production.succession import Succession
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold.protect.production.stored_chain import StoredChain
+from threefold.protect.production.succession import Succession
 
 WINNER, LOSER = Succession(1, server="winner"), Succession(1, server="loser")
 

@@ -9,17 +9,17 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.guard import guard_files
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.init.restart import restart_lines
 from threefold.cli.shared.output import Output
+from threefold.host.init.unattended import Unattended
+from threefold.host.systemd.folder_services import running_services
+from threefold.host.systemd.roles import Role
+from threefold.host.systemd.sudo import as_root
+from threefold.host.systemd.unit_folder import units_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.service.folder_services import running_services
-from threefold.service.roles import Role
-from threefold.service.sudo import as_root
-from threefold.service.unit_folder import units_of
-from threefold.setup.unattended import Unattended
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.settings.sections.sections import Settings
 
 _NOT_IN_USE: Final = "[bold yellow]The change is not in use yet.[/]"
 _IF_ADDED: Final = "A receiver that was added since Threefold's last start is not in use yet."

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from threefold.assembly.bootstrap.alerts import heartbeat_url
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.alerts.apply import apply_receivers
 from threefold.cli.alerts.options import SetOptions
 from threefold.cli.init.alerts import (
@@ -14,10 +12,12 @@ from threefold.cli.init.alerts import (
 )
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import execute
+from threefold.health.alerts.alerts_wiring import heartbeat_url
+from threefold.health.alerts.heartbeat import call_heartbeat
+from threefold.host.init.settings_change import set_receivers
+from threefold.host.init.unattended import Unattended, from_options, with_receivers
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.operations.monitoring.heartbeat import call_heartbeat
-from threefold.setup.settings_change import set_receivers
-from threefold.setup.unattended import Unattended, from_options, with_receivers
+from threefold.settings.sections.sections import Settings, load
 
 
 def set_alerts(given: SetOptions) -> None:

@@ -9,12 +9,12 @@ from importlib.resources import files
 import typer
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.alerts import channels_of, send_trial
-from threefold.assembly.settings.sections import load
 from threefold.cli.alerts.options import DashboardOptions, RulesOptions, TestOptions
+from threefold.health.alerts.alerts_wiring import channels_of, send_trial
+from threefold.health.monitor.dashboard import dashboard as build_dashboard
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.output.words import plural
-from threefold.operations.monitoring.dashboard import dashboard as build_dashboard
+from threefold.settings.sections.sections import load
 
 _LOOK = "Check that the message is shown: a receiver can accept one and drop it later."
 
@@ -49,7 +49,7 @@ async def send_test(given: TestOptions) -> None:
 
 
 def rules(given: RulesOptions) -> None:
-    _print_or_write(files("threefold.operations.monitoring").joinpath("rules.yml").read_text(), given)
+    _print_or_write(files("threefold.health.monitor").joinpath("rules.yml").read_text(), given)
 
 
 def dashboard(given: DashboardOptions) -> None:

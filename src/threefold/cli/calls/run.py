@@ -7,19 +7,19 @@ from typing import Final
 from rich.console import RenderableType
 from rich.text import Text
 
-from threefold.assembly.bootstrap.calls import open_call_switch
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.calls.options import BackOptions, LogOptions, StatusOptions, SwitchOptions
 from threefold.cli.shared.common import ask_opener, settings_for_disaster, user_at_host
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import facts_table, moment
+from threefold.features.calls.calls_wiring import open_call_switch
+from threefold.features.calls.status import CallStatus
+from threefold.features.calls.switch import MAX_REASON_LENGTH
+from threefold.features.calls.switch_record import CallRecord, Centre
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.words import duration
-from threefold.operations.calls.status import CallStatus
-from threefold.operations.calls.switch import MAX_REASON_LENGTH
-from threefold.operations.calls.switch_record import CallRecord, Centre
+from threefold.settings.sections.sections import Settings
 
 _COMMANDS: Final = {"second": "threefold calls switch", "main": "threefold calls back"}
 _COLOURS: Final = {"done": "green", "failed": "red", "unknown": "yellow"}

@@ -19,10 +19,10 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.cli.catch_up.options import CatchUpOptions, IfUnavailable
-from threefold.engine.catch_up import run
-from threefold.engine.catch_up.replica import open_replica
-from threefold.engine.catch_up.server_source import ServerSource
-from threefold.engine.catch_up.source import LogSource
+from threefold.features.patroni import run
+from threefold.features.patroni.replica import open_replica
+from threefold.features.patroni.server_source import ServerSource
+from threefold.features.patroni.source import LogSource
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, Unavailable
@@ -93,13 +93,13 @@ def _stores(given: CatchUpOptions) -> tuple[_Source, list[str]]:
     if given.token_file or given.ca_file or given.allow_http:
         raise BadInput("--token-file, --ca-file and --allow-http need --server", hint="add --server URL")
     gc.disable()
-    from threefold.assembly import telemetry  # noqa: PLC0415 - see the module's docstring
-    from threefold.assembly.bootstrap.catch_up import local_logins, open_store_source  # noqa: PLC0415
     from threefold.cli.shared.common import settings  # noqa: PLC0415
+    from threefold.features.patroni.catch_up_wiring import local_logins, open_store_source  # noqa: PLC0415
+    from threefold.kernel.process import log_format  # noqa: PLC0415 - see the module's docstring
 
     gc.freeze()
     gc.enable()
-    telemetry.configure(quiet=True)
+    log_format.configure(quiet=True)
     found = settings(given.config, given.output, _UNUSED_SECTIONS)
     return open_store_source(found), local_logins(found)
 

@@ -7,19 +7,19 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import open_parts
 from threefold.cli.check import view
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.shared import common
-from threefold.engine.check.applications import NO_FILES
-from threefold.engine.health.judgement import Setup, with_users_commands
+from threefold.health.checks import store_files
+from threefold.health.checks.on_request import Checked, run_all, verdict
+from threefold.health.requirements.applications import NO_FILES
+from threefold.health.rules.health_settings import setup_of
+from threefold.health.rules.judgement import Setup, with_users_commands
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.words import plural, together
-from threefold.workflows.checks import store_files
-from threefold.workflows.checks.on_request import Checked, run_all, verdict
-from threefold.workflows.status.health import setup_of
+from threefold.settings.components import open_parts
 
 _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
 _LEVELS: Final = {Severity.OK: "fine", Severity.NOTE: "fine", Severity.CRITICAL: "failed"}  # any other: "warning"

@@ -10,10 +10,10 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.engine.health.acceptance import quoted
-from threefold.engine.health.cause_words import plain
+from threefold.health.rules.cause_words import plain
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Severity, gravest_first
+from threefold.protect.applications.acceptance import quoted
 
 OF_A_SWITCH: Final = ("recovery site", "recovery address")  # subjects that matter only with [recovery]
 RUN_AGAIN: Final = ", then run `threefold check` again"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import select
 import sys
 
+from threefold.host.systemd.notify_socket import NotifySocket
 from threefold.kernel.process.process_image import become, handle_stop_signals, unblock_stop_signals
-from threefold.service.notify_socket import NotifySocket
 
 
 def sleep_until_connection(listener: int) -> None:

@@ -9,20 +9,17 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from threefold.assembly.bootstrap import keys
-from threefold.assembly.bootstrap.console_folder import console_folder_of
-from threefold.assembly.bootstrap.web import certificate_of, listener_of
-from threefold.assembly.settings.host import load_host_console
-from threefold.assembly.settings.web import Console as ConsoleSection
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.console.sleep import KeptConsole, sleep_when_idle, woken_console
 from threefold.cli.shared.common import ask_passphrase, execute
 from threefold.cli.shared.find_settings import all_systems
-from threefold.console import folder as console_folder
-from threefold.console.jobs.launcher import Jobs
-from threefold.console.links import Links, Role
-from threefold.console.state import Console
-from threefold.console.systems import Systems
+from threefold.features.console import folder as console_folder
+from threefold.features.console.jobs.launcher import Jobs
+from threefold.features.console.links import Links, Role
+from threefold.features.console.state import Console
+from threefold.features.console.systems import Systems
+from threefold.host.systemd.notify import notify_ready
+from threefold.host.systemd.notify_socket import NotifySocket
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.disk.file_lock import is_locked
@@ -30,8 +27,11 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import systems_folder
 from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.kernel.network.loopback import is_loopback
-from threefold.service.notify import notify_ready
-from threefold.service.notify_socket import NotifySocket
+from threefold.settings import master_keys
+from threefold.settings.console_folder import console_folder_of
+from threefold.settings.sections.host import load_host_console
+from threefold.settings.sections.web import Console as ConsoleSection
+from threefold.settings.web_listener import certificate_of, listener_of
 from threefold.ui.web import server
 
 
@@ -76,7 +76,7 @@ def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
 
 
 async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
-    from threefold.console.serve import serve  # noqa: PLC0415 - the links need no pages
+    from threefold.features.console.serve import serve  # noqa: PLC0415 - the links need no pages
 
     section = setup.section
     address, certificate = given.listen or section.listen, certificate_of(section, setup.settings_folder)
@@ -90,7 +90,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
         kept = KeptConsole(listener.fileno(), lock, str(setup.folder), setup.system, section.public_url, tls_files)
         running = _console(given, kept, _opener(given))
         if given.with_records_api is not None:
-            from threefold.console.records_site import add_api  # noqa: PLC0415 - a slow import
+            from threefold.features.console.records_site import add_api  # noqa: PLC0415 - a slow import
 
             add_api(running, given.with_records_api)
         if given.with_plan:
@@ -105,7 +105,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
 
 async def _serve_again(given: ConsoleOptions, kept: KeptConsole) -> None:
     """Serve after a sleep, with the port and the lock that the process has kept."""
-    from threefold.console.serve import serve  # noqa: PLC0415 - the links need no pages
+    from threefold.features.console.serve import serve  # noqa: PLC0415 - the links need no pages
 
     certificate = (Path(kept.certificate[0]), Path(kept.certificate[1])) if kept.certificate else None
     with socket.socket(fileno=kept.listener) as listener:
@@ -134,19 +134,19 @@ def _opener(given: ConsoleOptions) -> Opener | None:
     if given.opener is not None or given.all_systems:
         return given.opener
     try:
-        keys.keyring_from(given.settings)
+        master_keys.keyring_from(given.settings)
     except BadInput as error:
-        if opener := keys.opener_of_environment() or ask_passphrase("Recovery passphrase: "):
+        if opener := master_keys.opener_of_environment() or ask_passphrase("Recovery passphrase: "):
             return opener
-        raise BadInput(error.message, hint=keys.OPENER_HINT) from None
+        raise BadInput(error.message, hint=master_keys.OPENER_HINT) from None
     return None
 
 
 def _environment(given: ConsoleOptions, opener: Opener | None) -> dict[str, str]:
     """Return the environment variables with which the commands of the console's jobs open the keys."""
     if given.share_file:
-        return {keys.SHARE_FILES: os.pathsep.join(str(each.absolute()) for each in given.share_file)}
-    return {keys.PASSPHRASE: opener.page or opener.text} if isinstance(opener, Passphrase) else {}
+        return {master_keys.SHARE_FILES: os.pathsep.join(str(each.absolute()) for each in given.share_file)}
+    return {master_keys.PASSPHRASE: opener.page or opener.text} if isinstance(opener, Passphrase) else {}
 
 
 def _links(folder: Path, url: str) -> dict[str, str]:

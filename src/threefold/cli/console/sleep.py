@@ -13,10 +13,10 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from threefold.console.state import Console
+from threefold.features.console.state import Console
+from threefold.host.systemd.notify_socket import NotifySocket
 from threefold.kernel.process.child_process import python_command
 from threefold.kernel.process.process_image import become, let_loop_act, stop_signals_held
-from threefold.service.notify_socket import NotifySocket
 
 UNVISITED_S: Final = 5.0  # after a start without a request
 IDLE_S: Final = 120.0  # after the last request

@@ -5,13 +5,13 @@ from __future__ import annotations
 import socket
 from contextlib import suppress
 
-from threefold.assembly.bootstrap.web import certificate_of, listener_of
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.shared.running_plan import RunningPlan
-from threefold.console.plan_site import plan_site_of
-from threefold.console.state import Console
+from threefold.features.console.plan_site import plan_site_of
+from threefold.features.console.state import Console
+from threefold.health.monitor.address import parse_address
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.operations.monitoring.address import parse_address
+from threefold.settings.web_listener import certificate_of, listener_of
 from threefold.ui.web import server
 
 

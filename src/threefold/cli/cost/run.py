@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.assembly.bootstrap.prices import prices_of, providers_of, shipped_prices
 from threefold.cli.cost import view as cost_words
 from threefold.cli.cost.options import CostOptions
 from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.output import Output
+from threefold.features.cost.measuring import measure_cost
+from threefold.features.cost.objectives import Objectives
+from threefold.features.cost.price_table import prices_of, providers_of, shipped_prices
+from threefold.features.cost.report import facts
 from threefold.kernel.errors import BadInput
-from threefold.operations.cost.objectives import Objectives
-from threefold.workflows.cost.measuring import measure_cost
-from threefold.workflows.cost.report import facts
 
 
 async def cost(given: CostOptions) -> None:

@@ -10,13 +10,13 @@ from rich.table import Table
 from rich.text import Text
 
 from threefold.cli.shared.words import table
+from threefold.features.cost.measurements import YEAR_S, Flow
+from threefold.features.cost.model import lost_changes, requests_cost, total
+from threefold.features.cost.objectives import PricedPlan, cheapest
+from threefold.features.cost.prices import money
+from threefold.features.cost.report import CONFIGURED, CostReport, compared_store
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.output.words import duration as short
-from threefold.operations.cost.measurements import YEAR_S, Flow
-from threefold.operations.cost.model import lost_changes, requests_cost, total
-from threefold.operations.cost.objectives import PricedPlan, cheapest
-from threefold.operations.cost.prices import money
-from threefold.workflows.cost.report import CONFIGURED, CostReport, compared_store
 
 NOTHING: Final = (
     "Nothing was measured yet. `threefold protect` (or `threefold up`) counts requests\n"

@@ -7,31 +7,31 @@ from dataclasses import asdict
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
-from threefold.assembly.bootstrap.crm_plugin import installed_crm
-from threefold.assembly.bootstrap.desk import connected_desk, desk_client, heartbeat_of
-from threefold.assembly.settings.desk import desk_url
-from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.toml_tables import off_paths
 from threefold.cli.desk import view
 from threefold.cli.desk.options import ConnectOptions, FeedOptions
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import naming_stopped_stores
 from threefold.cli.shared.existing_database import active_primary, administrator
-from threefold.engine.health.beacon import LeaderStatus
+from threefold.features.crm_plugin import installed_crm
+from threefold.features.desk.client import DeskClient
+from threefold.features.desk.desk_wiring import connected_desk, desk_client, heartbeat_of
+from threefold.features.desk.queries import Queries, choose_queries
+from threefold.features.desk.reading import Feed, check_query, read_feed
+from threefold.host.init.administrator import Administrator
+from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.init.settings_change import set_desk
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.parsing.text_file import read_text, stripped
 from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
-from threefold.operations.desk.client import DeskClient
-from threefold.operations.desk.queries import Queries, choose_queries
-from threefold.operations.desk.reading import Feed, check_query, read_feed
 from threefold.postgres.conninfo import database_name
-from threefold.setup.administrator import Administrator
-from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import SUPERUSER, Home
-from threefold.setup.settings_change import set_desk
-from threefold.workflows.production import require_production
+from threefold.protect.leader.production_choice import require_production
+from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.settings.components import active_site_reader, open_parts, primary_of
+from threefold.settings.home import SUPERUSER, Home
+from threefold.settings.sections.desk import desk_url
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.toml_tables import off_paths
 
 _Given = ConnectOptions | FeedOptions
 _STORES_TIMEOUT_S = 5.0

@@ -9,12 +9,12 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.init.terminal import wrapped
+from threefold.features.desk.queries import Queries
+from threefold.features.desk.reading import Feed
 from threefold.kernel.output.words import exact_duration
 from threefold.kernel.protocols.desk_protocol import FeedResult
-from threefold.operations.desk.queries import Queries
-from threefold.operations.desk.reading import Feed
+from threefold.settings.sections.sections import Settings
 
 
 def facts(queries: Queries, feed: Feed) -> dict[str, Any]:

@@ -13,26 +13,26 @@ from typing import Any, Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.guard import is_known_not_production
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import note_services
-from threefold.engine.production.judgement import read_postmaster
+from threefold.host.init.administrator import Administrator
+from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.init.known_systems import note_released
+from threefold.host.init.primary_steps import released_names
+from threefold.host.systemd.sudo import as_root
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.installation import systems_folder
 from threefold.kernel.output.words import plural
-from threefold.service.sudo import as_root
-from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
-from threefold.setup.administrator import Administrator
-from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import Home, superuser_of
-from threefold.setup.known_systems import note_released
-from threefold.setup.primary_steps import released_names
-from threefold.workflows.guard_process import stop_guard
-from threefold.workflows.production import withdraw_open_fork
+from threefold.protect.guard.guard_process import stop_guard
+from threefold.protect.guard.guard_wiring import is_known_not_production
+from threefold.protect.leader.production_choice import withdraw_open_fork
+from threefold.protect.production.judgement import read_postmaster
+from threefold.settings.components import primary_of
+from threefold.settings.home import Home, superuser_of
 
 _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
 

@@ -9,16 +9,16 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.settings import IF_LOST
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.host.systemd.unit_folder import units_of
+from threefold.host.up.shutdown import servers, stop, stop_copies, stop_up
+from threefold.host.up.up_lock import is_free, read_holder
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.service.unit_folder import units_of
-from threefold.supervisor.shutdown import servers, stop, stop_copies, stop_up
-from threefold.supervisor.up_lock import is_free, read_holder
+from threefold.settings.sections import IF_LOST
 
 
 def down(given: DownOptions) -> None:
@@ -56,8 +56,8 @@ def down(given: DownOptions) -> None:
 
 def _assurance(home: Path) -> str:
     """Return the message that no change is lost, or "" if the primary is a copy or replaced."""
-    from threefold.assembly.bootstrap.guard import is_known_not_production  # noqa: PLC0415 - slow imports
-    from threefold.assembly.settings.sections import load  # noqa: PLC0415
+    from threefold.protect.guard.guard_wiring import is_known_not_production  # noqa: PLC0415 - slow imports
+    from threefold.settings.sections.sections import load  # noqa: PLC0415
 
     with suppress(ThreefoldError):
         if is_known_not_production(load(home / local_files.SETTINGS)):
@@ -69,8 +69,8 @@ def _services_without_up(home: Path) -> list[str]:
     """List the folder's running services. The list is empty if a `threefold up` runs too."""
     if not units_of(home):
         return []
-    from threefold.service.folder_services import running_services  # noqa: PLC0415 - slow imports
-    from threefold.service.take_over import up_runs  # noqa: PLC0415
+    from threefold.host.systemd.folder_services import running_services  # noqa: PLC0415 - slow imports
+    from threefold.host.systemd.take_over import up_runs  # noqa: PLC0415
 
     return [] if up_runs(home) else running_services(home)
 
@@ -88,8 +88,8 @@ def _stop_servers(home: Path, output: Output) -> list[str]:
 
 def _copy_folders(home: Path) -> list[Path]:
     """The folders with the console's copies. If the settings are invalid, those in the console's default folder."""
-    from threefold.assembly.bootstrap.console_folder import console_folder_of, copies_folder  # noqa: PLC0415 - slow
-    from threefold.assembly.settings.sections import load  # noqa: PLC0415
+    from threefold.settings.console_folder import console_folder_of, copies_folder  # noqa: PLC0415 - slow
+    from threefold.settings.sections.sections import load  # noqa: PLC0415
 
     try:
         settings = load(config := home / local_files.SETTINGS)
@@ -103,14 +103,14 @@ def _commits(folder: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
 
     For a folder with its own database there is nothing to report; a guard that is left over is stopped.
     """
-    from threefold.setup.home import Home  # noqa: PLC0415 - after the servers have stopped
+    from threefold.settings.home import Home  # noqa: PLC0415 - after the servers have stopped
 
     try:
         home = Home.at(folder)
     except ThreefoldError:
         return {}, []
     if home.owns_primary:
-        from threefold.workflows.guard_process import stop_guard  # noqa: PLC0415
+        from threefold.protect.guard.guard_process import stop_guard  # noqa: PLC0415
 
         if not units_of(folder):
             stop_guard(home.settings)  # that of a killed `up`: its PostgreSQL has stopped

@@ -9,15 +9,15 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.toml_tables import dotted
 from threefold.cli.drill.options import RunOptions
 from threefold.cli.init.from_stores import Made, Request, held_lines, make_folder
 from threefold.cli.init.terminal import dialogue_of_process
+from threefold.host.init.from_stores.given import given_stores, serving_disks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.setup.from_stores.given import given_stores, serving_disks
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.toml_tables import dotted
 
 _MEMORY = "/dev/shm"  # noqa: S108 - only the parent of a private folder
 _SETTING = re.compile(r"THREEFOLD_(\w+__\w+|CONFIG|STORE|FILES)", re.IGNORECASE)

@@ -8,14 +8,14 @@ from pathlib import Path
 
 from rich.console import RenderableType
 
-from threefold.assembly.bootstrap.reports import archive_of
 from threefold.cli.drill.options import ListOptions
 from threefold.cli.shared.words import table
+from threefold.features.drill.reports import wording
+from threefold.features.drill.reports.archive import Inventory, ReportArchive
+from threefold.features.drill.reports.schedule import Due, History, day_of
+from threefold.features.drill.reports_wiring import archive_of
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.words import plural
-from threefold.operations.drill.reports import wording
-from threefold.operations.drill.reports.archive import Inventory, ReportArchive
-from threefold.operations.drill.reports.schedule import Due, History, day_of
 
 _COLOURS = {"passed": "green", "failed": "red"}
 

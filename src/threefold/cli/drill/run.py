@@ -13,29 +13,29 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.bootstrap.drill import drill_setup, plan_named
-from threefold.assembly.bootstrap.drill_identity import system_id
-from threefold.assembly.bootstrap.prices import prices_of
-from threefold.assembly.bootstrap.reports import archive_of
-from threefold.assembly.settings.drill import DEFAULT_PLAN
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.drill.options import RunOptions
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
-from threefold.engine.recover.folder.running_mark import present
+from threefold.features.cost.price_table import prices_of
+from threefold.features.drill import machine, result_words
+from threefold.features.drill.drill_identity import system_id
+from threefold.features.drill.drill_wiring import drill_setup, plan_named
+from threefold.features.drill.reports.archive import Kept
+from threefold.features.drill.reports_wiring import archive_of
+from threefold.features.drill.result import DrillResult
+from threefold.features.drill.result_words import needs
+from threefold.features.drill.runner import Drill
+from threefold.features.drill.setup import DrillSetup
+from threefold.features.drill.workspace import already_running
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
-from threefold.operations.drill import machine, result_words
-from threefold.operations.drill.reports.archive import Kept
-from threefold.operations.drill.result import DrillResult
-from threefold.operations.drill.result_words import needs
-from threefold.operations.drill.runner import Drill
-from threefold.operations.drill.setup import DrillSetup
-from threefold.operations.drill.workspace import already_running
+from threefold.recover.folder.running_mark import present
+from threefold.settings.components import Components, open_parts
+from threefold.settings.sections.drill import DEFAULT_PLAN
+from threefold.settings.sections.sections import Settings
 
 _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SIGHUP: "SIGHUP"}
 _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}

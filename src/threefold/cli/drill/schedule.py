@@ -10,10 +10,11 @@ from datetime import UTC, date, timedelta
 from pathlib import Path
 from typing import Any
 
-from threefold.assembly.bootstrap.reports import archive_of, schedule_of
-from threefold.assembly.settings.drill import drill_interval
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.drill.options import ScheduleOptions
+from threefold.features.drill.reports.schedule import History, day_of
+from threefold.features.drill.reports_wiring import archive_of, schedule_of
+from threefold.host.systemd.roles import Role
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
@@ -22,10 +23,9 @@ from threefold.kernel.installation import lasting_python, systems_folder
 from threefold.kernel.output.words import duration
 from threefold.kernel.parsing.text_file import read_text
 from threefold.kernel.parsing.time_text import read_moment
-from threefold.operations.drill.reports.schedule import History, day_of
-from threefold.service.roles import Role
-from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.workflows.deployment_reader import deployment_of
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.sections.drill import drill_interval
+from threefold.settings.sections.sections import Settings, load
 
 
 async def schedule(given: ScheduleOptions) -> None:

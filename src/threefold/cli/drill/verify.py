@@ -10,22 +10,13 @@ from typing import Any, Final
 
 import typer
 
-from threefold.assembly.bootstrap.components import open_stores
-from threefold.assembly.bootstrap.keys import load_keyring
-from threefold.assembly.bootstrap.reports import archive_of, reports_folder
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.drill.options import PublicKeyOptions, VerifyOptions
 from threefold.cli.shared.common import ask_opener
 from threefold.cli.shared.options import KeyOptions
-from threefold.kernel import local_files
-from threefold.kernel.clock import SystemClock
-from threefold.kernel.disk import secret_file
-from threefold.kernel.errors import BadInput, NotFound
-from threefold.kernel.parsing.text_file import plain_blanks, read_text
-from threefold.operations.drill.reports.chain import expectation_problems, is_expected
-from threefold.operations.drill.reports.schedule import day_of
-from threefold.operations.drill.reports.signing import PublicKey, Signer, public_keys_in
-from threefold.operations.drill.reports.verification import (
+from threefold.features.drill.reports.chain import expectation_problems, is_expected
+from threefold.features.drill.reports.schedule import day_of
+from threefold.features.drill.reports.signing import PublicKey, Signer, public_keys_in
+from threefold.features.drill.reports.verification import (
     HINTS,
     Selection,
     Verification,
@@ -33,7 +24,16 @@ from threefold.operations.drill.reports.verification import (
     verify_files,
     verify_with_stores,
 )
-from threefold.operations.drill.reports.wording import reservation
+from threefold.features.drill.reports.wording import reservation
+from threefold.features.drill.reports_wiring import archive_of, reports_folder
+from threefold.kernel import local_files
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.disk import secret_file
+from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.parsing.text_file import plain_blanks, read_text
+from threefold.settings.components import open_stores
+from threefold.settings.master_keys import load_keyring
+from threefold.settings.sections.sections import Settings
 
 _AUDITORS_HINT: Final = "keep these files, and ask the operator for the reports and the key"
 

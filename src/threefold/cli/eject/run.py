@@ -9,13 +9,13 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components
 from threefold.cli.eject.options import EjectOptions
 from threefold.cli.shared.words import facts_table
-from threefold.engine.eject.run import EjectResult
-from threefold.engine.eject.run import eject as write_out
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
 from threefold.kernel.output.words import duration, plural, size
+from threefold.recover.eject.run import EjectResult
+from threefold.recover.eject.run import eject as write_out
+from threefold.settings.components import Components
 
 
 async def eject(given: EjectOptions) -> None:

@@ -7,25 +7,25 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components, journal_of, site_of
-from threefold.assembly.bootstrap.failover import lock_data_dir, standby_manager_of, switch_operations
-from threefold.assembly.bootstrap.guard import refuse_on_copy
-from threefold.assembly.bootstrap.site_files import site_files_of
-from threefold.assembly.bootstrap.site_paths import data_dir_of
-from threefold.assembly.settings.sections import Site
 from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.failover.switch_waits import WaitNotes
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import JsonProgress
-from threefold.engine.failover.switching import switch as procedure
-from threefold.engine.failover.switching import switch_words
-from threefold.engine.failover.switching.journal import SwitchJournal
-from threefold.engine.failover.switching.steps import Step, StepKind, Switch
-from threefold.engine.failover.switching.switch import AbandonedError
-from threefold.engine.failover.switching.switch_request import check_request, order_facts, refusal
+from threefold.features.failover.failover_wiring import lock_data_dir, standby_manager_of, switch_operations
+from threefold.features.failover.site_files import site_files_of
+from threefold.features.failover.switch_request import cluster_warning, dry_run, read_request
+from threefold.features.failover.switching import switch as procedure
+from threefold.features.failover.switching import switch_words
+from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.features.failover.switching.steps import Step, StepKind, Switch
+from threefold.features.failover.switching.switch import AbandonedError
+from threefold.features.failover.switching.switch_request import check_request, order_facts, refusal
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
-from threefold.workflows.disaster.switch_request import cluster_warning, dry_run, read_request
+from threefold.protect.guard.guard_wiring import refuse_on_copy
+from threefold.protect.leader.site_paths import data_dir_of
+from threefold.settings.components import Components, journal_of, site_of
+from threefold.settings.sections.sections import Site
 
 _POLL_S = 0.1
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components
 from threefold.cli.shared.output import Output
-from threefold.engine.failover.agent_beacon import BeaconWatch, read_agent
-from threefold.engine.failover.switching.steps import Switch
-from threefold.engine.failover.switching.switch_words import QUIET_S, acting_site, why_waiting
+from threefold.features.failover.agent_beacon import BeaconWatch, read_agent
+from threefold.features.failover.switching.steps import Switch
+from threefold.features.failover.switching.switch_words import QUIET_S, acting_site, why_waiting
+from threefold.settings.components import Components
 
 _READ_INTERVAL_S: Final = 1.0
 _REPEAT_S: Final = 30.0

@@ -7,15 +7,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components, site_of
-from threefold.assembly.bootstrap.files import agent_of, sets_of_agent
 from threefold.cli.files.options import RunOptions
 from threefold.cli.files.reopening import run_reopening
 from threefold.cli.shared.common import execute, until_signal
-from threefold.engine.files.storing.agent import Agent
+from threefold.health.alerts.last_alert import LastAlert
 from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.protect.files.storing.agent import Agent
+from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
+from threefold.settings.components import Components, site_of
 from threefold.storage.stores.connecting.policy import Role
-from threefold.workflows.serving.last_alert import LastAlert
 
 _SWITCH_INTERVAL_S: Final = 0.0005  # how long a confirmation waits for a thread that scans
 

@@ -15,9 +15,9 @@ from rich.segment import Segment, Segments
 from rich.style import Style
 
 from threefold.cli.shared.words import moment, table
-from threefold.engine.files.restoring import browse
-from threefold.engine.files.restoring.browse import Entry, SetSummary, full_name, milliseconds
 from threefold.kernel.output.words import plural, sentence, shown_path, size
+from threefold.protect.files.restoring import browse
+from threefold.protect.files.restoring.browse import Entry, SetSummary, full_name, milliseconds
 from threefold.storage.files import attributes
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.version import Kind, Version, shown

@@ -11,22 +11,22 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from threefold.assembly.bootstrap.components import Components, open_parts, read_membership, store_configs
-from threefold.assembly.bootstrap.files import sets_of_agent
-from threefold.assembly.bootstrap.keys import keyring_from
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.files.options import RunOptions
 from threefold.cli.shared.settings_reload import SettingsReload
-from threefold.engine.files.storing.agent import Agent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import REPLACE_HINT
 from threefold.kernel.errors import BadInput, ThreefoldError, UnknownMasterKey
 from threefold.kernel.majority import STORES
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.operations.cost.traffic import FILES
-from threefold.operations.cost.traffic_recorder import while_idle
+from threefold.protect.files.storing.agent import Agent
+from threefold.protect.files.wiring.agent_wiring import sets_of_agent
+from threefold.settings.components import Components, open_parts, read_membership, store_configs
+from threefold.settings.master_keys import keyring_from
+from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import StoreReplacedError
+from threefold.storage.traffic.request_counts import FILES
+from threefold.storage.traffic.traffic_recorder import while_idle
 
 _KEY_POLL_S: Final = 2.0
 _MEMBERS_INTERVAL_S: Final = 10.0
@@ -56,7 +56,7 @@ async def run_reopening(given: RunOptions, agent_of: Callable[[Components], Agen
                 settings, before = await _until_change(agent, parts, reload), settings
         except ThreefoldError as error:
             if before is None or before is settings:
-                from threefold.workflows.production import naming_successor  # noqa: PLC0415 - saves the agent's memory
+                from threefold.protect.leader.production_choice import naming_successor  # noqa: PLC0415 - saves the agent's memory
 
                 async with naming_successor(settings, "store files"):
                     raise

@@ -11,22 +11,22 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.referenced_sets import live_root_of, require_set
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.files import listing
 from threefold.cli.files.options import ListOptions, RestoreOptions
-from threefold.engine.files.restoring import browse
-from threefold.engine.files.restoring.doubts import Doubts, doubts_of
-from threefold.engine.files.restoring.in_place import folders_above
-from threefold.engine.files.restoring.restore import Existing, restore_files
-from threefold.engine.files.restoring.result import Restored, unstored_lines
-from threefold.engine.files.sources.folder import followed_folders
-from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.words import plural, sentence, shown_path, size
 from threefold.kernel.parsing.time_text import read_moment
+from threefold.protect.files.restoring import browse
+from threefold.protect.files.restoring.doubts import Doubts, doubts_of
+from threefold.protect.files.restoring.in_place import folders_above
+from threefold.protect.files.restoring.restore import Existing, restore_files
+from threefold.protect.files.restoring.result import Restored, unstored_lines
+from threefold.protect.files.sources.folder import followed_folders
+from threefold.protect.files.wiring.referenced_sets import live_root_of, require_set
+from threefold.recover.plan.log import only_store
+from threefold.settings.components import Components
+from threefold.settings.sections.sections import Settings
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Why
 from threefold.storage.files.set_stores import SetStores, stored_sets

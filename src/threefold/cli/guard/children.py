@@ -10,17 +10,17 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from threefold.assembly import telemetry
-from threefold.assembly.bootstrap.guard import plan_of
-from threefold.assembly.settings.sections import load, load_tables
-from threefold.engine.guard.folder import Period
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.guard.plan import GuardPlan
-from threefold.engine.guard.watch import Order
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.process import log_format
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
+from threefold.protect.guard.folder import Period
+from threefold.protect.guard.guard_wiring import plan_of
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.guard.plan import GuardPlan
+from threefold.protect.guard.watch import Order
+from threefold.settings.sections.sections import load, load_tables
 
 
 def print_plan(config: Path) -> None:
@@ -33,8 +33,8 @@ def print_plan(config: Path) -> None:
 async def record() -> None:
     """Read the plan and then orders from stdin, until it ends."""
     from threefold.cli.shared.common import on_signal  # noqa: PLC0415
+    from threefold.host.serving.guard_recorder import GuardRecorder  # noqa: PLC0415 - a slow import
     from threefold.kernel.crypto.sealed_document import known_fields  # noqa: PLC0415
-    from threefold.workflows.serving.guard_recorder import GuardRecorder  # noqa: PLC0415 - a slow import
 
     lines, stop = asyncio.StreamReader(limit=2**24), on_signal()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
@@ -61,7 +61,7 @@ def _tell(knowledge: Knowledge | None, ended: set[str]) -> None:
 
 
 if __name__ == "__main__":
-    telemetry.configure(lazy=True)
+    log_format.configure(lazy=True)
     if sys.argv[1] == "plan":
         print_plan(Path(sys.argv[2]))
     else:

@@ -9,26 +9,26 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.alerts import receivers_of
-from threefold.assembly.bootstrap.components import open_unchecked, primary_of
-from threefold.assembly.bootstrap.guard import guard_files
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.guard.options import GuardOptions
-from threefold.engine.guard.background import guard_is_frozen, start_guard
-from threefold.engine.guard.folder import GuardFolder
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.guard.policy import Reading
-from threefold.engine.guard.primary import Session
-from threefold.engine.guard.process_lock import is_running
-from threefold.engine.health.active_site import GUARD_SESSION
+from threefold.health.alerts.alerts_wiring import receivers_of
+from threefold.health.rules.health_settings import setup_of
+from threefold.health.status.collector import read_holds
+from threefold.host.serving.guard_recorder import read_knowledge
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.workflows.guard_process import guard_pid
-from threefold.workflows.production import judge_despite
-from threefold.workflows.serving.guard_recorder import read_knowledge
-from threefold.workflows.status.collector import read_holds
-from threefold.workflows.status.health import setup_of
+from threefold.protect.guard.background import guard_is_frozen, start_guard
+from threefold.protect.guard.folder import GuardFolder
+from threefold.protect.guard.guard_process import guard_pid
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.guard.policy import Reading
+from threefold.protect.guard.primary import Session
+from threefold.protect.guard.process_lock import is_running
+from threefold.protect.leader.production_choice import judge_despite
+from threefold.protect.primary.active_site import GUARD_SESSION
+from threefold.settings.components import open_unchecked, primary_of
+from threefold.settings.sections.sections import Settings
 
 _TIMEOUT_S: Final = 40.0
 _POLL_S: Final = 0.2

@@ -8,14 +8,14 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Final
 
-from threefold.engine.guard.folder import knowledge_from
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.guard.plan import GuardPlan
-from threefold.engine.guard.watch import Order
 from threefold.kernel.clock import Clock
 from threefold.kernel.process.child_process import python_command, start_child_async
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
+from threefold.protect.guard.folder import knowledge_from
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.guard.plan import GuardPlan
+from threefold.protect.guard.watch import Order
 
 CHILD: Final = python_command("threefold.cli.guard.children")
 _SILENT_S: Final = 60.0  # a recorder that works writes a line after each attempt
@@ -24,7 +24,7 @@ _RESTART_PAUSE_S: Final = 2.0
 
 
 class RecorderProcess:
-    """A `Recorder` (engine/guard/watch.py). A changed ``plan`` starts a new child."""
+    """A `Recorder` (protect/guard/watch.py). A changed ``plan`` starts a new child."""
 
     def __init__(self, plan: GuardPlan, clock: Clock) -> None:
         self.plan = plan

@@ -16,19 +16,19 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly import telemetry
 from threefold.cli.guard.recorder_process import CHILD, RecorderProcess
-from threefold.engine.guard.folder import DETACHED, GuardFolder
-from threefold.engine.guard.plan import GuardPlan
-from threefold.engine.guard.primary import Session
-from threefold.engine.guard.watch import Guard
-from threefold.engine.health.active_site import HELD_GUARD_SESSION
+from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.output.words import exact_duration
+from threefold.kernel.process import log_format
 from threefold.kernel.process.child_process import start_child_async
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.service.notify import notify_ready
+from threefold.protect.guard.folder import DETACHED, GuardFolder
+from threefold.protect.guard.plan import GuardPlan
+from threefold.protect.guard.primary import Session
+from threefold.protect.guard.watch import Guard
+from threefold.protect.primary.active_site import HELD_GUARD_SESSION
 
 _SETTINGS_POLL_S: Final = 1.0
 _MAX_START_S: Final = 30.0
@@ -40,7 +40,7 @@ def stay(plan_file: int, lock: int, quiet: int, as_json: int) -> None:
     with os.fdopen(plan_file, "rb") as file:
         plan = GuardPlan.decode(file.read())
     os.set_inheritable(lock, False)
-    telemetry.configure(quiet=bool(quiet), formatter=_SmallFormatter())
+    log_format.configure(quiet=bool(quiet), formatter=_SmallFormatter())
     asyncio.run(_Resident(plan, SystemClock(), lock).run())
     if as_json:
         with suppress(OSError):
@@ -136,7 +136,7 @@ def _version(path: str) -> tuple[int, int, int] | None:
 
 
 class _SmallFormatter(logging.Formatter):
-    """Writes the lines of assembly/telemetry.py without structlog."""
+    """Writes the lines of kernel/process/log_format.py without structlog."""
 
     def format(self, record: logging.LogRecord) -> str:
         facts = {name: value for name, value in getattr(record, "facts", {}).items() if value != ""}

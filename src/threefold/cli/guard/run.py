@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import sys
 
-from threefold.assembly.bootstrap.guard import guard_files, plan_of
 from threefold.cli.guard.options import GuardOptions
 from threefold.cli.shared.common import execute
-from threefold.engine.guard.process_lock import take_lock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.memory_file import memory_file
 from threefold.kernel.process.child_process import python_command
+from threefold.protect.guard.guard_wiring import guard_files, plan_of
+from threefold.protect.guard.process_lock import take_lock
 from threefold.storage.stores.connecting.policy import Role
 
 

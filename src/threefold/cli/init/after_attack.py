@@ -8,29 +8,19 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.store_memory import remember
-from threefold.assembly.settings.sections import Settings, load
-from threefold.assembly.settings.store import Store
-from threefold.assembly.settings.toml_tables import OFF, dotted, off_paths
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.stores import attack_warnings, require_passed, verdict
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
-from threefold.engine.health.survival import with_answers
-from threefold.kernel import local_files
-from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
-from threefold.kernel.output.words import together
-from threefold.postgres.conninfo import checked_conninfo
-from threefold.setup.after_attack import up_command
-from threefold.setup.create import new_passphrase, refuse_unless_new, store_ports
-from threefold.setup.from_stores.successor import at_server_of
-from threefold.setup.home import superuser_of
-from threefold.setup.init_database.dialogue import Dialogue
-from threefold.setup.init_database.trial import Trial, run_trial
-from threefold.setup.successor_folder import creating_successor, require_recovered
-from threefold.setup.successor_stores import (
+from threefold.health.checks.survival import survival_of
+from threefold.host.init.after_attack import up_command
+from threefold.host.init.create import new_passphrase, refuse_unless_new, store_ports
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.for_database.trial import Trial, run_trial
+from threefold.host.init.from_stores.successor import at_server_of
+from threefold.host.init.successor_folder import creating_successor, require_recovered
+from threefold.host.init.successor_stores import (
     hand_keys_back,
     members_of,
     refuse_reuse,
@@ -38,10 +28,20 @@ from threefold.setup.successor_stores import (
     stores_with_key,
     successor_stores,
 )
+from threefold.kernel import local_files
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.output.words import together
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.protect.reports.store_memory import remember
+from threefold.protect.reports.survival import with_answers
+from threefold.recover.sheet.recovery_sheet import SHEET, write_page
+from threefold.recover.sheet.server import ServerFacts
+from threefold.settings.home import superuser_of
+from threefold.settings.sections.sections import Settings, load
+from threefold.settings.sections.store import Store
+from threefold.settings.sections.toml_tables import OFF, dotted, off_paths
 from threefold.storage.stores.keeping import ATTACK_PAGE
-from threefold.workflows.checks.survival import survival_of
-from threefold.workflows.disaster.recovery_sheet import SHEET, write_page
-from threefold.workflows.sheet.server import ServerFacts
 
 _OPTIONS: Final = {"folder", "after_attack", "keys_are_new", "store", "database", "port", "as_json", "quiet", "output"}
 _STILL_KNOWN: Final = (

@@ -10,17 +10,17 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.alerts import channels_of, send_trial
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.terminal import wrapped
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
+from threefold.health.alerts.alerts_wiring import channels_of, send_trial
+from threefold.health.status.outside_watch import has_outside_heartbeat
+from threefold.host.init.settings_change import set_receivers
+from threefold.host.init.unattended import Unattended
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import exact_duration, together
-from threefold.setup.settings_change import set_receivers
-from threefold.setup.unattended import Unattended
-from threefold.workflows.status.outside_watch import has_outside_heartbeat
+from threefold.settings.sections.sections import Settings, load
 
 
 def tried_choices(config: Path, given: Unattended, output: Output) -> tuple[dict[str, Any], list[str]]:

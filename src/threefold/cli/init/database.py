@@ -12,8 +12,6 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.store_memory import remember
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.stores import (
@@ -27,35 +25,34 @@ from threefold.cli.init.stores import (
 )
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
-from threefold.engine.check.applications import after_row_text
-from threefold.engine.check.cluster_rules import one_address
-from threefold.engine.health.applications import Application, presets
-from threefold.engine.health.manager import Tool
-from threefold.engine.health.manager_advice import HOOK
-from threefold.engine.health.survival import with_answers
+from threefold.health.checks.survival import survival_of
+from threefold.health.requirements.applications import after_row_text
+from threefold.health.requirements.cluster_rules import one_address
+from threefold.host.init.create import checked_passphrase, refuse_unless_new, store_ports
+from threefold.host.init.for_database.files import FileChoice, Part, name_from
+from threefold.host.init.for_database.folder import Choices, creating_folder
+from threefold.host.init.for_database.login import Login, login_of
+from threefold.host.init.for_database.outlook import outlook_of
+from threefold.host.init.for_database.stores import Bucket, Disk, stores_of
+from threefold.host.init.for_database.trial import Trial, run_trial
+from threefold.host.init.settings_change import store_secret
+from threefold.host.init.unattended import Unattended, completed
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import in_image, systemd_runs
 from threefold.kernel.output.words import together
 from threefold.postgres import hosts
-from threefold.setup.create import checked_passphrase, refuse_unless_new, store_ports
-from threefold.setup.home import REPLICATION_USER, SUPERUSER
-from threefold.setup.init_database.files import FileChoice, Part, name_from
-from threefold.setup.init_database.folder import Choices, creating_folder
-from threefold.setup.init_database.login import Login, login_of
-from threefold.setup.init_database.outlook import outlook_of
-from threefold.setup.init_database.stores import Bucket, Disk, stores_of
-from threefold.setup.init_database.trial import Trial, run_trial
-from threefold.setup.settings_change import store_secret
-from threefold.setup.unattended import Unattended, completed
-from threefold.workflows.checks.survival import survival_of
-from threefold.workflows.disaster.recovery_sheet import (
-    facts_of_primary,
-    write_sheet,
-)
-from threefold.workflows.sheet.machine import IN_COMPOSE_HOWTO, compose_up
-from threefold.workflows.sheet.server import ServerFacts
+from threefold.protect.applications.known_applications import Application, presets
+from threefold.protect.primary.cluster_manager import Tool
+from threefold.protect.primary.manager_advice import HOOK
+from threefold.protect.reports.store_memory import remember
+from threefold.protect.reports.survival import with_answers
+from threefold.recover.sheet.machine import IN_COMPOSE_HOWTO, compose_up
+from threefold.recover.sheet.recovery_sheet import facts_of_primary, write_sheet
+from threefold.recover.sheet.server import ServerFacts
+from threefold.settings.home import REPLICATION_USER, SUPERUSER
+from threefold.settings.sections.sections import Settings, load
 
 _EVIDENCE: Final = {"run": "the preset is tested with it", "read": "the preset was read from its source, not run"}
 _SYSTEM_EXISTS: Final = (

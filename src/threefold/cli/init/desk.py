@@ -13,15 +13,6 @@ from urllib.parse import urlsplit
 from pydantic import ValidationError
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import config_of
-from threefold.assembly.bootstrap.crm_plugin import required_crm
-from threefold.assembly.bootstrap.desk import notice_test
-from threefold.assembly.bootstrap.web import certificate_of
-from threefold.assembly.settings.crm_mail import CrmMail
-from threefold.assembly.settings.desk import KEY_FILE, Desk, desk_url
-from threefold.assembly.settings.sections import Settings, load
-from threefold.assembly.settings.toml_tables import Tables
-from threefold.assembly.settings.values import Section, public_url_warnings
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.database import check_names
 from threefold.cli.init.options import InitOptions
@@ -29,21 +20,30 @@ from threefold.cli.init.stores import require_passed
 from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.features.crm_plugin import required_crm
+from threefold.features.desk.desk_wiring import notice_test
+from threefold.health.alerts.channels import failure_of
+from threefold.host.init.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
+from threefold.host.init.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.for_database.stores import Disk, stores_of
+from threefold.host.init.for_database.trial import Trial, run_trial
+from threefold.host.init.key_reach import other_system
+from threefold.host.init.unattended import Unattended, completed, from_options
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.words import sentence, together
-from threefold.operations.monitoring.channels import failure_of
-from threefold.setup.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
-from threefold.setup.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
-from threefold.setup.init_database.dialogue import Dialogue
-from threefold.setup.init_database.stores import Disk, stores_of
-from threefold.setup.init_database.trial import Trial, run_trial
-from threefold.setup.key_reach import other_system
-from threefold.setup.unattended import Unattended, completed, from_options
-from threefold.workflows.disaster.recovery_sheet import facts_of_new_database, write_sheet
+from threefold.recover.sheet.recovery_sheet import facts_of_new_database, write_sheet
+from threefold.settings.components import config_of
+from threefold.settings.sections.crm_mail import CrmMail
+from threefold.settings.sections.desk import KEY_FILE, Desk, desk_url
+from threefold.settings.sections.sections import Settings, load
+from threefold.settings.sections.toml_tables import Tables
+from threefold.settings.sections.values import Section, public_url_warnings
+from threefold.settings.web_listener import certificate_of
 
 # By the option that answers it.
 _QUESTIONS: Final = {

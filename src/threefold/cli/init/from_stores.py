@@ -13,11 +13,6 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.keys import PASSPHRASE, opener_of_environment
-from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, credential_warnings, lacks_credentials
-from threefold.assembly.settings.desk import desk_url
-from threefold.assembly.settings.sections import Settings, load
-from threefold.assembly.settings.toml_tables import OFF, Tables, dotted
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.restart import restart_lines
 from threefold.cli.init.secrets import SecretQuestions
@@ -27,6 +22,19 @@ from threefold.cli.shared.common import ask_opener, execute, opener_from
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import moment
+from threefold.host.init.after_attack import steps_after_attack
+from threefold.host.init.create import refuse_unless_new
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.from_stores.credentials import add_credentials, waits_for_credentials
+from threefold.host.init.from_stores.disks import located
+from threefold.host.init.from_stores.folder import draft_of, write_folder
+from threefold.host.init.from_stores.given import GivenStore, given_stores, serving_disks
+from threefold.host.init.from_stores.members import Member, members_of, voters_among
+from threefold.host.init.from_stores.missing_secrets import OF_THE_PRIMARY, waiting_settings
+from threefold.host.init.from_stores.reading import Reading, read_system, with_last_switch
+from threefold.host.init.from_stores.review import Held
+from threefold.host.init.from_stores.successor import has_own_database
+from threefold.host.init.from_stores.system_choice import choose_system
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
@@ -35,25 +43,17 @@ from threefold.kernel.installation import systemd_runs
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import together
 from threefold.kernel.parsing.time_text import iso_milliseconds
-from threefold.operations.upkeep.hidden.signs import naming_hidden_system, of_system
-from threefold.setup.after_attack import steps_after_attack
-from threefold.setup.create import refuse_unless_new
-from threefold.setup.from_stores.credentials import add_credentials, waits_for_credentials
-from threefold.setup.from_stores.disks import located
-from threefold.setup.from_stores.folder import draft_of, write_folder
-from threefold.setup.from_stores.given import GivenStore, given_stores, serving_disks
-from threefold.setup.from_stores.members import Member, members_of, voters_among
-from threefold.setup.from_stores.missing_secrets import OF_THE_PRIMARY, waiting_settings
-from threefold.setup.from_stores.reading import Reading, read_system, with_last_switch
-from threefold.setup.from_stores.review import Held
-from threefold.setup.from_stores.successor import has_own_database
-from threefold.setup.from_stores.system_choice import choose_system
-from threefold.setup.init_database.dialogue import Dialogue
+from threefold.recover.attack.unhide.signs import naming_hidden_system, of_system
+from threefold.recover.before.find_systems import NAME, systems_below
+from threefold.recover.before.lone_store import lone_store_refusal
+from threefold.recover.sheet.recovery_sheet import later_commands, write_sheet
+from threefold.recover.sheet.stores import disk_of
+from threefold.settings.master_keys import PASSPHRASE, opener_of_environment
+from threefold.settings.no_credentials import UNKNOWN_BUCKET, credential_warnings, lacks_credentials
+from threefold.settings.sections.desk import desk_url
+from threefold.settings.sections.sections import Settings, load
+from threefold.settings.sections.toml_tables import OFF, Tables, dotted
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
-from threefold.workflows.disaster.find_systems import NAME, systems_below
-from threefold.workflows.disaster.lone_store import lone_store_refusal
-from threefold.workflows.disaster.recovery_sheet import later_commands, write_sheet
-from threefold.workflows.sheet.stores import disk_of
 
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
 _FOR_ALERTS = ("alert_phone", "alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")

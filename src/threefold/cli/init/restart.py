@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from rich.markup import escape
 
-from threefold.assembly.settings.sections import Settings
-from threefold.service.folder_services import running_services
-from threefold.supervisor.up_lock import is_free
-from threefold.workflows.deployment import RESTART_UP
-from threefold.workflows.deployment_reader import deployment_of
+from threefold.host.systemd.folder_services import running_services
+from threefold.host.up.up_lock import is_free
+from threefold.settings.deployment import RESTART_UP
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.sections.sections import Settings
 
 
 def restart_lines(settings: Settings) -> list[str]:

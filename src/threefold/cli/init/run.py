@@ -7,18 +7,18 @@ import shlex
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.crm_plugin import required_crm
-from threefold.assembly.bootstrap.keys import new_passphrase_from, passphrase_of_environment
-from threefold.assembly.settings.sections import load
 from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process
+from threefold.features.crm_plugin import required_crm
+from threefold.host.init.create import checked_passphrase, create_home, ports_with, refuse_unless_new
+from threefold.host.init.unattended import Unattended, completed, from_options
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.setup.create import checked_passphrase, create_home, ports_with, refuse_unless_new
-from threefold.setup.unattended import Unattended, completed, from_options
-from threefold.workflows.disaster.recovery_sheet import facts_of_new_database, write_sheet
+from threefold.recover.sheet.recovery_sheet import facts_of_new_database, write_sheet
+from threefold.settings.master_keys import new_passphrase_from, passphrase_of_environment
+from threefold.settings.sections.sections import load
 
 _OF_NEW_DESK = ("administrator", "company", "sender", "tls_certificate", "tls_key")
 

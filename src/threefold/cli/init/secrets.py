@@ -13,24 +13,24 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET, store_argument, stores_without_key, variables_of
-from threefold.assembly.settings.sections import Settings, load
-from threefold.assembly.settings.storable import secrets_of
-from threefold.assembly.settings.store import Store
-from threefold.assembly.settings.toml_tables import dotted, value_text
 from threefold.cli.init.alerts import try_receivers
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.from_stores.credentials import add_credentials
+from threefold.host.init.from_stores.given import given_stores
+from threefold.host.init.from_stores.missing_secrets import Secret, Waiting, give, waiting_settings
+from threefold.host.init.from_stores.successor import ROLE_PASSWORD
+from threefold.host.init.settings_change import store_secret
+from threefold.host.init.unattended import Unattended
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.words import together
-from threefold.setup.from_stores.credentials import add_credentials
-from threefold.setup.from_stores.given import given_stores
-from threefold.setup.from_stores.missing_secrets import Secret, Waiting, give, waiting_settings
-from threefold.setup.from_stores.successor import ROLE_PASSWORD
-from threefold.setup.init_database.dialogue import Dialogue
-from threefold.setup.settings_change import store_secret
-from threefold.setup.unattended import Unattended
+from threefold.settings.no_credentials import UNKNOWN_BUCKET, store_argument, stores_without_key, variables_of
+from threefold.settings.sections.sections import Settings, load
+from threefold.settings.sections.storable import secrets_of
+from threefold.settings.sections.store import Store
+from threefold.settings.sections.toml_tables import dotted, value_text
 
 _KEY_ATTEMPTS = 3
 

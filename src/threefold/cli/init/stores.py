@@ -8,19 +8,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from threefold.assembly.bootstrap.prices import prices_of
-from threefold.assembly.settings.sections import Settings
-from threefold.engine.check.activity import DAY_S, Activity
-from threefold.engine.health.survival import Survival
+from threefold.features.cost.price_table import prices_of
+from threefold.features.cost.prices import OWN
+from threefold.health.checks.site_stores import site_finding
+from threefold.health.checks.survival import worth_saying
+from threefold.health.requirements.activity import DAY_S, Activity
+from threefold.host.init.for_database.outlook import Outlook
+from threefold.host.init.for_database.trial import StoreTrial, Trial
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import milliseconds, plural, sentence, together
-from threefold.operations.cost.prices import OWN
-from threefold.setup.init_database.outlook import Outlook
-from threefold.setup.init_database.trial import StoreTrial, Trial
+from threefold.protect.reports.survival import Survival
+from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.sftp.failures import CHANGED_HOST_KEY
-from threefold.workflows.checks.site_stores import site_finding
-from threefold.workflows.checks.survival import worth_saying
 
 
 def verdict(tested: StoreTrial) -> str:

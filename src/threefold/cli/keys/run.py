@@ -1,4 +1,4 @@
-"""`threefold keys`: export, split, rotate and verify the master key. upkeep/rewrap.py implements the changes."""
+"""`threefold keys`: export, split, rotate and verify the master key. upkeep/keys/rewrap.py implements the changes."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from pathlib import Path
 import typer
 from rich.markup import escape
 
-from threefold.assembly.bootstrap import keys
-from threefold.assembly.bootstrap.components import open_parts
-from threefold.assembly.bootstrap.guard import refuse_on_copy
-from threefold.assembly.bootstrap.keys import key_file, replace_wrapped
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.keys.options import ExportOptions, RotateOptions, SplitOptions, VerifyOptions
 from threefold.cli.shared.common import ask_passphrase, ask_shares
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import table
+from threefold.host.init.create import check_passphrase, new_passphrase
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, Damaged
-from threefold.operations.upkeep import rewrap
-from threefold.operations.upkeep.rewrap import Split
-from threefold.operations.upkeep.verify_keys import Proofs, prove
-from threefold.operations.upkeep.wrapped import copies
-from threefold.setup.create import check_passphrase, new_passphrase
-from threefold.workflows.deployment_reader import deployment_of
+from threefold.protect.guard.guard_wiring import refuse_on_copy
+from threefold.settings import master_keys
+from threefold.settings.components import open_parts
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.master_keys import key_file, replace_wrapped
+from threefold.settings.sections.sections import Settings
+from threefold.storage.keys.wrapped import copies
+from threefold.upkeep.keys import rewrap
+from threefold.upkeep.keys.rewrap import Split
+from threefold.upkeep.keys.verify_keys import Proofs, prove
 
 
 async def export(given: ExportOptions) -> None:
@@ -94,7 +94,7 @@ async def _prepare_key(given: RotateOptions) -> None:
 
 
 def _current_passphrase(file: Path | None) -> Passphrase:
-    passphrase = keys.passphrase_from(file) if file else keys.passphrase_of_environment()
+    passphrase = master_keys.passphrase_from(file) if file else master_keys.passphrase_of_environment()
     current = passphrase or ask_passphrase("Recovery passphrase: ")
     if current is None:
         raise BadInput("the passphrase is required to wrap the new key", hint="--passphrase-file FILE")
@@ -103,7 +103,7 @@ def _current_passphrase(file: Path | None) -> Passphrase:
 
 
 def _current_shares(files: list[Path] | None) -> Opener:
-    opener = keys.shares_from(files) if files else ask_shares()
+    opener = master_keys.shares_from(files) if files else ask_shares()
     if opener is None:
         raise BadInput(
             "two shares are required to wrap the new key",
@@ -140,7 +140,7 @@ async def _change_passphrase(given: RotateOptions) -> None:
     async with given.open("keys") as parts:
         wrapped_copies = await copies(parts.all_stores, parts.keyring)
         rewrap.require_all_keys(wrapped_copies, parts.keyring)
-        phrase = keys.new_passphrase_from(new_file, output.warn) if new_file else Passphrase(new_passphrase())
+        phrase = master_keys.new_passphrase_from(new_file, output.warn) if new_file else Passphrase(new_passphrase())
         check_passphrase(phrase.text)
         if new_file is None:
             _print_secret(output, "passphrase", {"passphrase": phrase.text}, f"New recovery passphrase:  {phrase.text}")

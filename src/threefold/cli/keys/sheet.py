@@ -7,7 +7,7 @@ from dataclasses import asdict
 from rich.markup import escape
 
 from threefold.cli.keys.options import SheetOptions
-from threefold.workflows.disaster.recovery_sheet import facts_of_system, sheet_of, write_sheet
+from threefold.recover.sheet.recovery_sheet import facts_of_system, sheet_of, write_sheet
 
 
 async def sheet(given: SheetOptions) -> None:

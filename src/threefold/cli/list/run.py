@@ -9,17 +9,17 @@ from datetime import datetime
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components
 from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.words import moment, table
-from threefold.engine.health.integrity import DATABASE, FILES, Integrity
-from threefold.engine.recover.plan.replay_plan import segment_begin
-from threefold.engine.recover.plan.single_moments import time_target
-from threefold.engine.recover.point.after_upgrade import last_state_command
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.output.words import sentence, size
-from threefold.operations.integrity.findings import describe_gone
-from threefold.operations.status.recovery_points import RecoveryPoints, points_json
+from threefold.protect.reports.lost_data import DATABASE, FILES, Integrity
+from threefold.recover.before.first_questions import recovery_points_of
+from threefold.recover.before.recovery_points import RecoveryPoints, points_json
+from threefold.recover.plan.replay_plan import segment_begin
+from threefold.recover.plan.single_moments import time_target
+from threefold.recover.point.after_upgrade import last_state_command
+from threefold.settings.components import Components
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.recovery_reader import Extent
@@ -27,7 +27,7 @@ from threefold.storage.vault import page_damage
 from threefold.storage.vault.chunk_store import Catalogue
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
-from threefold.workflows.disaster.recovery import recovery_points_of
+from threefold.upkeep.lost_data.findings import describe_gone
 
 
 async def list_points(given: ListOptions) -> None:

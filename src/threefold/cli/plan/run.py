@@ -8,23 +8,23 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.bootstrap.crm_plugin import required_crm
 from threefold.cli.plan import view as plan_view
 from threefold.cli.plan.options import LinkOptions, ListOptions, PdfOptions, SaveOptions, ShowOptions
 from threefold.cli.shared.common import ask_opener, settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import moment, table
+from threefold.features.crm_plugin import required_crm
+from threefold.features.plan import copies, documents
+from threefold.features.plan.copies import PlanCopy
+from threefold.features.plan.mirror import outdated_error
+from threefold.features.plan.overview import Measured, Overview, way_to_plan
+from threefold.features.plan.plan_wiring import link_of, open_crm, site_of
+from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
 from threefold.kernel.output.words import size
 from threefold.kernel.report import log_event
-from threefold.operations.offsite_plan import copies, documents
-from threefold.operations.offsite_plan.copies import PlanCopy
-from threefold.operations.offsite_plan.mirror import outdated_error
-from threefold.operations.offsite_plan.overview import Measured, Overview, way_to_plan
-from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
+from threefold.settings.components import Components, open_parts
 from threefold.ui.printing.document import Document
-from threefold.workflows.offsite_plan import link_of, open_crm, site_of
 
 _SAVE_ATTEMPTS = 3  # `threefold plan serve` may save at the same time
 

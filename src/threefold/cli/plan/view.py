@@ -9,10 +9,10 @@ from typing import Final
 
 from rich.text import Text
 
-from threefold.operations.offsite_plan import documents
-from threefold.operations.offsite_plan.call_rules import CENTRES
-from threefold.operations.offsite_plan.copies import PlanCopy
-from threefold.operations.offsite_plan.overview import Measured, Overview, ago
+from threefold.features.plan import documents
+from threefold.features.plan.call_rules import CENTRES
+from threefold.features.plan.copies import PlanCopy
+from threefold.features.plan.overview import Measured, Overview, ago
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Table
 
 _WIDTH: Final = 79

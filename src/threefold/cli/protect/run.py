@@ -9,8 +9,41 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from threefold.assembly.bootstrap.catch_up import serve_catch_up
-from threefold.assembly.bootstrap.components import (
+from threefold.cli.protect.options import ProtectOptions
+from threefold.cli.shared.systems import serve_systems
+from threefold.features.cost.price_table import terms_of
+from threefold.features.desk.desk_feeder import DeskFeeder
+from threefold.features.failover.failover_checks import overdue_of
+from threefold.features.patroni.catch_up_wiring import serve_catch_up
+from threefold.health.alerts.last_alert import LastAlert
+from threefold.health.checks.settings_file import SettingsFile
+from threefold.health.monitor.leader_checks import leader_checks
+from threefold.health.monitor.monitor_wiring import Monitors
+from threefold.host.init.known_systems import note_in_use
+from threefold.host.serving.database_healer import DatabaseHealer
+from threefold.host.serving.guard_upkeep import GuardUpkeep, report_replaced
+from threefold.host.serving.log_bound import LogBound
+from threefold.host.serving.log_bound_access import SnapshotAccess
+from threefold.host.serving.settings_keeper import SettingsKeeper
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.machine.machine_id import this_machine
+from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.process.child_process import python_command
+from threefold.kernel.process.start_mark import mark_start
+from threefold.kernel.report import log_event
+from threefold.protect.leader.agent_process import AgentProgram, keep_agent
+from threefold.protect.leader.background import StartTask, background_tasks
+from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.other_system import FormerSystem
+from threefold.protect.leader.production_choice import judge_after_failure, with_way_back
+from threefold.protect.leader.run import protect as protect_until
+from threefold.protect.leader.site_paths import spool_of
+from threefold.protect.leader.snapshot_process import run_at_low_priority
+from threefold.protect.leader.stream import Durability
+from threefold.protect.primary.active_site import APPLICATION_NAME
+from threefold.protect.reports.leader_feed import LeaderFeed
+from threefold.settings.components import (
     Components,
     active_site_reader,
     agent_lock,
@@ -19,44 +52,11 @@ from threefold.assembly.bootstrap.components import (
     open_parts,
     write_requests,
 )
-from threefold.assembly.bootstrap.failover_checks import overdue_of
-from threefold.assembly.bootstrap.keys import wrapped_key_if_needed
-from threefold.assembly.bootstrap.prices import terms_of
-from threefold.assembly.bootstrap.site_paths import spool_of
-from threefold.assembly.bootstrap.upkeep import renewal_of
-from threefold.assembly.settings.sections import Settings
-from threefold.cli.protect.options import ProtectOptions
-from threefold.cli.shared.systems import serve_systems
-from threefold.engine.health.active_site import APPLICATION_NAME
-from threefold.engine.health.leader_feed import LeaderFeed
-from threefold.engine.protect.agent_process import AgentProgram, keep_agent
-from threefold.engine.protect.background import StartTask, background_tasks
-from threefold.engine.protect.deployment import Deployment
-from threefold.engine.protect.other_system import FormerSystem
-from threefold.engine.protect.run import protect as protect_until
-from threefold.engine.protect.snapshot_process import run_at_low_priority
-from threefold.engine.protect.stream import Durability
-from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.machine.machine_id import this_machine
-from threefold.kernel.machine.malloc import return_large_blocks
-from threefold.kernel.process.child_process import python_command
-from threefold.kernel.process.start_mark import mark_start
-from threefold.kernel.report import log_event
-from threefold.operations.upkeep.renew import keep_locked
-from threefold.setup.known_systems import note_in_use
+from threefold.settings.master_keys import wrapped_key_if_needed
+from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import Membership, StoreReplacedError
-from threefold.workflows.checks.settings_file import SettingsFile
-from threefold.workflows.production import judge_after_failure, with_way_back
-from threefold.workflows.serving.database_healer import DatabaseHealer
-from threefold.workflows.serving.desk_feeder import DeskFeeder
-from threefold.workflows.serving.guard_upkeep import GuardUpkeep, report_replaced
-from threefold.workflows.serving.last_alert import LastAlert
-from threefold.workflows.serving.leader_checks import leader_checks
-from threefold.workflows.serving.log_bound import LogBound
-from threefold.workflows.serving.log_bound_access import SnapshotAccess
-from threefold.workflows.serving.monitoring import Monitors
-from threefold.workflows.serving.settings_keeper import SettingsKeeper
+from threefold.upkeep.prune.prune_wiring import renewal_of
+from threefold.upkeep.prune.renew import keep_locked
 
 
 def protect(given: ProtectOptions) -> None:

@@ -10,27 +10,27 @@ from functools import partial
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import check_membership, store_configs
-from threefold.assembly.bootstrap.upkeep import thresholds_of
 from threefold.cli.prune.options import PruneOptions
 from threefold.cli.shared.words import facts_table, moment
+from threefold.health.checks.store_room import remedy_of_keeping
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.features import Feature
 from threefold.kernel.machine.machine_id import this_boot
 from threefold.kernel.output.words import duration, plural, size, together
-from threefold.operations.integrity.daily_check import check_for_damage, scrub_all
-from threefold.operations.upkeep.full_stores import measure_rooms
-from threefold.operations.upkeep.prune import Prune
-from threefold.operations.upkeep.prune_report import PruneReport
-from threefold.operations.upkeep.spot_check import SpotReport
+from threefold.protect.leader.production_choice import naming_successor, require_production
+from threefold.settings.components import check_membership, store_configs
 from threefold.storage.stores.keeping import Keeping
 from threefold.storage.stores.keeping_probe import late_freeing
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.retention import RetentionPolicy
-from threefold.workflows.checks.store_room import remedy_of_keeping
-from threefold.workflows.clock import policy_for_prune
-from threefold.workflows.production import naming_successor, require_production
+from threefold.upkeep.lost_data.daily_check import check_for_damage, scrub_all
+from threefold.upkeep.prune.full_stores import measure_rooms
+from threefold.upkeep.prune.prune import Prune
+from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.prune_wiring import thresholds_of
+from threefold.upkeep.prune.store_clocks import policy_for_prune
+from threefold.upkeep.scrub.spot_check import SpotReport
 
 _MAX_SHOWN_KEYS = 20
 

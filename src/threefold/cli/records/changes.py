@@ -14,9 +14,9 @@ from threefold.cli.records.options import (
     ChangesOptions,
 )
 from threefold.cli.records.repeated_options import command_options
-from threefold.engine.undo.log.table_counts import describe_counts
-from threefold.engine.undo.results import ChangeList, ChangeSummary
-from threefold.engine.undo.service import RecordsService
+from threefold.features.undo.log.table_counts import describe_counts
+from threefold.features.undo.results import ChangeList, ChangeSummary
+from threefold.features.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine.malloc import keep_large_blocks

@@ -13,20 +13,20 @@ from pathlib import Path
 from typing import TypeVar
 from zoneinfo import ZoneInfo
 
-from threefold.assembly.bootstrap.components import open_parts
-from threefold.assembly.bootstrap.undo import open_records
 from threefold.cli.records.login import LoginDialogue
 from threefold.cli.records.options import RecordsOptions
 from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
-from threefold.engine.undo.moments import parse_moment
-from threefold.engine.undo.results import AuditEntry
-from threefold.engine.undo.role_login import NeedsLogin, RoleLogin
-from threefold.engine.undo.service import RecordsService
+from threefold.features.undo.moments import parse_moment
+from threefold.features.undo.results import AuditEntry
+from threefold.features.undo.role_login import NeedsLogin, RoleLogin
+from threefold.features.undo.service import RecordsService
+from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.zones import check_not_repeated
+from threefold.settings.components import open_parts
 
 T = TypeVar("T")
 

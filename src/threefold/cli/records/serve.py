@@ -10,24 +10,24 @@ from functools import cache, partial
 
 import psutil
 
-from threefold.assembly.bootstrap.components import open_parts
-from threefold.assembly.bootstrap.undo import open_records
-from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.records.options import (
     ServeOptions,
 )
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.output import Output
-from threefold.engine.undo.role_login import RoleLogin
-from threefold.engine.undo.service import RecordsService
-from threefold.engine.undo.web import access, app, jobs
-from threefold.engine.undo.web.on_demand import OnDemandService
+from threefold.features.undo.role_login import RoleLogin
+from threefold.features.undo.service import RecordsService
+from threefold.features.undo.undo_wiring import open_records
+from threefold.features.undo.web import access, app, jobs
+from threefold.features.undo.web.on_demand import OnDemandService
+from threefold.health.monitor.endpoint import serve_metrics
+from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.report import log_event
-from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import database_name
-from threefold.service.notify import notify_ready
+from threefold.settings.components import open_parts
+from threefold.settings.sections.sections import Settings, load
 from threefold.ui.web import server
 
 

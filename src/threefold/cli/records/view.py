@@ -15,9 +15,9 @@ from rich.segment import Segment
 from rich.style import Style
 
 from threefold.cli.shared.invocation import program_as_typed
-from threefold.engine.undo.command import with_options
-from threefold.engine.undo.log.table_counts import describe_counts
-from threefold.engine.undo.results import (
+from threefold.features.undo.command import with_options
+from threefold.features.undo.log.table_counts import describe_counts
+from threefold.features.undo.results import (
     FILE_LABELS,
     LABELS,
     SKIPS,

@@ -7,25 +7,25 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Final
 
-from threefold.assembly.bootstrap.alerts import channels_of, check_secrets
-from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.bootstrap.live_database import audit_trail, live_database
-from threefold.assembly.bootstrap.prices import terms_of
-from threefold.assembly.settings.sections import load
 from threefold.cli.records.options import (
     WatchOptions,
 )
 from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
-from threefold.engine.undo.alerts.rules import AlertRules
-from threefold.engine.undo.alerts.watcher import WATCHING, WatchHealth, WatchSetup, watch_log
-from threefold.engine.undo.role_login import RoleLogin
+from threefold.features.cost.price_table import terms_of
+from threefold.features.undo.alerts.rules import AlertRules
+from threefold.features.undo.alerts.watcher import WATCHING, WatchHealth, WatchSetup, watch_log
+from threefold.features.undo.live_database import audit_trail, live_database
+from threefold.features.undo.role_login import RoleLogin
+from threefold.health.alerts.alerts_wiring import channels_of, check_secrets
+from threefold.health.alerts.channels import MassChangeSender
+from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.report import log_event
-from threefold.operations.monitoring.channels import MassChangeSender
-from threefold.operations.monitoring.endpoint import serve_metrics
+from threefold.settings.components import Components, open_parts
+from threefold.settings.sections.sections import load
 
 _NICENESS: Final = 10
 

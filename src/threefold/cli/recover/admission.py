@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.recover.conf_files.settings_files import effective
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.sql_text import setting_list
+from threefold.recover.conf_files.settings_files import effective
 
 _KINDS: Final = {
     "socket": {"local"},

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.histories import check_history
 from threefold.cli.recover.later import check_later, continuing_command
 from threefold.cli.recover.options import RecoverOptions
-from threefold.engine.recover.files.file_sets import FilesRequest, Reuse
-from threefold.engine.recover.plan.targets import Target, parse_target
 from threefold.kernel.errors import BadInput
+from threefold.recover.files.file_sets import FilesRequest, Reuse
+from threefold.recover.plan.targets import Target, parse_target
+from threefold.settings.sections.sections import Settings
 
 _DEFAULT_PORT: Final = 5432
 

@@ -12,12 +12,13 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.cli.recover.options import RecoverOptions
-from threefold.engine.health.manager import Tool
-from threefold.engine.recover.conf_files.managed_files import tool_of
-from threefold.engine.recover.folder.lasting_place import temporary_parent
-from threefold.engine.recover.folder.marker import read_marker
-from threefold.engine.recover.machine.clusters import refuse_folder_of_empty_cluster
-from threefold.engine.recover.request import RecoveryResult
+from threefold.features.failover.switch_host import why_no_primary_here
+from threefold.host.init.own_folders import own_parent
+from threefold.host.systemd.database_owner import run_by
+from threefold.host.systemd.database_service import controls, hand_over, port_of, starter_of
+from threefold.host.systemd.database_starters import Starter, find_starters, rivals
+from threefold.host.systemd.sudo import command_as_root
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
@@ -25,13 +26,12 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
-from threefold.service.database_owner import run_by
-from threefold.service.database_service import controls, hand_over, port_of, starter_of
-from threefold.service.database_starters import Starter, find_starters, rivals
-from threefold.service.sudo import command_as_root
-from threefold.service.unit_folder import SYSTEM_UNITS
-from threefold.setup.own_folders import own_parent
-from threefold.workflows.disaster.switch_host import why_no_primary_here
+from threefold.protect.primary.cluster_manager import Tool
+from threefold.recover.conf_files.managed_files import tool_of
+from threefold.recover.folder.lasting_place import temporary_parent
+from threefold.recover.folder.marker import read_marker
+from threefold.recover.machine.clusters import refuse_folder_of_empty_cluster
+from threefold.recover.request import RecoveryResult
 
 _NOTHING: Final = "Nothing starts this PostgreSQL after a reboot"
 _BY_THREEFOLD: Final = {

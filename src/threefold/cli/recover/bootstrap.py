@@ -15,9 +15,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from threefold.engine.recover.request import ServerOptions
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.binaries import Binaries, account
+from threefold.recover.request import ServerOptions
 
 _SOCKET_NUMBER: Final = 5432  # names the socket; no port is opened
 

@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import Components
 from threefold.cli.recover.options import RecoverOptions
-from threefold.engine.recover.files.file_sets import RecoveredSet
-from threefold.engine.recover.folder.marker import read_marker
-from threefold.engine.recover.plan.log import only_store, open_quorum_log
-from threefold.engine.recover.plan.targets import Latest, parse_target
-from threefold.engine.recover.point.kept_history import saved_choice
-from threefold.engine.recover.reuse.outdated import has_committed, has_gone_on, recovered_moment, writes_log
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
+from threefold.recover.files.file_sets import RecoveredSet
+from threefold.recover.folder.marker import read_marker
+from threefold.recover.plan.log import only_store, open_quorum_log
+from threefold.recover.plan.targets import Latest, parse_target
+from threefold.recover.point.kept_history import saved_choice
+from threefold.recover.reuse.outdated import has_committed, has_gone_on, recovered_moment, writes_log
+from threefold.settings.components import Components
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,15 +10,15 @@ from typing import Any, Self
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.files import FilesOutcome
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.progress import BarProgress
-from threefold.engine.recover.files.file_sets import RecoveredSet
-from threefold.engine.recover.folder.running_mark import present
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import shown_path
 from threefold.postgres.server.postmaster import postmaster_of
+from threefold.recover.files.file_sets import RecoveredSet
+from threefold.recover.folder.running_mark import present
+from threefold.settings.sections.sections import Settings
 
 Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people
 _READS_AGAIN = (

@@ -12,27 +12,27 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.files_secrets import all_excluded
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.later import reading_outlines
 from threefold.cli.shared.words import moment
-from threefold.engine.files.restoring.hold import Hold, hold_file, read_hold, restored_to, write_hold
-from threefold.engine.files.restoring.result import unstored_lines
-from threefold.engine.health.commit_rules import wanted_standby_names
-from threefold.engine.recover.files.file_sets import FilesRequest, RecoveredSet
-from threefold.engine.recover.files.set_restore import recover_files
-from threefold.engine.recover.plan.log import only_store
+from threefold.host.up.up_lock import is_free
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.installation import in_image
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, shown_path, size
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.files.restoring.hold import Hold, hold_file, read_hold, restored_to, write_hold
+from threefold.protect.files.restoring.result import unstored_lines
+from threefold.protect.files.wiring.files_secrets import all_excluded
+from threefold.protect.primary.commit_rules import wanted_standby_names
+from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
+from threefold.recover.files.set_restore import recover_files
+from threefold.recover.plan.log import only_store
+from threefold.recover.sheet.machine import IN_COMPOSE_HOWTO, compose_up
+from threefold.settings.components import Components
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.sections.sections import Settings
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import time_of
-from threefold.supervisor.up_lock import is_free
-from threefold.workflows.deployment_reader import deployment_of
-from threefold.workflows.sheet.machine import IN_COMPOSE_HOWTO, compose_up
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,13 +12,13 @@ from typing import Final
 
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.progress import BarProgress
-from threefold.engine.recover.plan.histories import HistoryChoice, WantedHistory
-from threefold.engine.recover.point.history_question import UndecidedHistories
-from threefold.engine.recover.point.kept_history import interrupted_choice
-from threefold.engine.recover.request import RecoveryRequest, RecoveryResult
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import sentence
+from threefold.recover.plan.histories import HistoryChoice, WantedHistory
+from threefold.recover.point.history_question import UndecidedHistories
+from threefold.recover.point.kept_history import interrupted_choice
+from threefold.recover.request import RecoveryRequest, RecoveryResult
 
 _MAX_LINE_BYTES: Final = 4096
 _WIDTH: Final = 80

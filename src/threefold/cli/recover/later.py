@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.options import RecoverOptions
-from threefold.engine.files.later.outline import outline_of_large_set
-from threefold.engine.health.applications import may_lack_files
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.applications.known_applications import may_lack_files
+from threefold.protect.files.later.outline import outline_of_large_set
+from threefold.settings.components import Components
+from threefold.settings.sections.sections import Settings
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import ObjectStore

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from rich.markup import escape
 
-from threefold.assembly.settings.sections import Settings
-from threefold.engine.health import manager_advice
-from threefold.engine.health.manager import Manager, Tool
-from threefold.engine.recover.request import RecoveryResult
+from threefold.protect.primary import manager_advice
+from threefold.protect.primary.cluster_manager import Manager, Tool
+from threefold.recover.request import RecoveryResult
+from threefold.settings.sections.sections import Settings
 
 _REPLAY = "First start it with pg_ctl, and wait until it accepts writes."
 _START = (

@@ -7,14 +7,14 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.recover.files import FilesOutcome, up_step
-from threefold.engine.health.commit_rules import wanted_standby_names
-from threefold.setup.after_attack import steps_after_attack
-from threefold.setup.from_stores.successor import has_source
-from threefold.setup.home import Home
-from threefold.supervisor.up_lock import is_free
-from threefold.workflows.deployment_reader import deployment_of
+from threefold.host.init.after_attack import steps_after_attack
+from threefold.host.init.from_stores.successor import has_source
+from threefold.host.up.up_lock import is_free
+from threefold.protect.primary.commit_rules import wanted_standby_names
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.home import Home
+from threefold.settings.sections.sections import Settings
 
 
 def protection_steps(settings: Settings, config: Path, files: FilesOutcome, superuser: str) -> list[str]:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.cli.recover.brief import brief
 from threefold.cli.recover.continuation import Continuation, check_continuation
 from threefold.cli.recover.early_start import EarlyStart
@@ -14,11 +12,13 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.report import files_report, without_markup
 from threefold.cli.recover.result import earlier_run_lines
 from threefold.cli.recover.superuser import reading_superuser
-from threefold.engine.recover.files.file_sets import FilesRequest
-from threefold.engine.recover.folder.marker import read_marker
-from threefold.engine.recover.folder.writing import disk_errors
-from threefold.engine.recover.machine.first_checks import sole_recovery
-from threefold.workflows.disaster.rolled_back import without_rolled_back
+from threefold.features.drill.drill_identity import system_id
+from threefold.recover.before.rolled_back import without_rolled_back
+from threefold.recover.files.file_sets import FilesRequest
+from threefold.recover.folder.marker import read_marker
+from threefold.recover.folder.writing import disk_errors
+from threefold.recover.machine.first_checks import sole_recovery
+from threefold.settings.components import Components
 
 
 async def continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:

@@ -21,11 +21,11 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
 from threefold.cli.recover.result import database_lines, details, facts, loss_lines, successor_line
 from threefold.cli.shared.terminal import Terminal
-from threefold.engine.files.restoring.hold import on_lines
-from threefold.engine.recover.machine.clusters import debian_clusters
-from threefold.engine.recover.request import RecoveryResult
+from threefold.host.init.from_stores.successor import has_source, is_recovered
 from threefold.kernel.parsing.time_text import iso_milliseconds
-from threefold.setup.from_stores.successor import has_source, is_recovered
+from threefold.protect.files.restoring.hold import on_lines
+from threefold.recover.machine.clusters import debian_clusters
+from threefold.recover.request import RecoveryResult
 
 UNCONFIRMED_UPLOADS: Final = (
     "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "

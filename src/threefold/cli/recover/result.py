@@ -11,12 +11,12 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.shared import words
-from threefold.engine.recover.folder.marker import Marker
-from threefold.engine.recover.point.verdict import Verdict
-from threefold.engine.recover.request import RecoveryResult
-from threefold.engine.recover.settings.connections import Connections
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.server.postmaster import postmaster_of
+from threefold.recover.folder.marker import Marker
+from threefold.recover.point.verdict import Verdict
+from threefold.recover.request import RecoveryResult
+from threefold.recover.server_settings.connections import Connections
 
 _NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last commits.")
 _PHASES = {

@@ -8,10 +8,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import Components, journal_of
-from threefold.assembly.bootstrap.drill_identity import system_id
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.toml_tables import with_key
 from threefold.cli.recover.arguments import Arguments, parse_arguments
 from threefold.cli.recover.boot import check_place, start_at_boot
 from threefold.cli.recover.bootstrap import private_server
@@ -23,30 +19,34 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.remaining_files import continue_files
 from threefold.cli.recover.report import UNCONFIRMED_UPLOADS, recovery_report
 from threefold.cli.recover.superuser import reading_superuser
-from threefold.engine.recover.files.file_sets import only_files_remain
-from threefold.engine.recover.folder.marker import read_marker
-from threefold.engine.recover.machine.first_checks import keep_used_database, sole_recovery
-from threefold.engine.recover.plan.targets import Latest
-from threefold.engine.recover.point.kept_history import has_history
-from threefold.engine.recover.request import RecoveryRequest, ServerOptions
-from threefold.engine.recover.run import recover as recover_now
-from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.machine.malloc import keep_large_blocks
-from threefold.kernel.output.notes import Detail
-from threefold.kernel.output.progress import Progress
-from threefold.kernel.parsing.time_text import iso_milliseconds
-from threefold.setup.from_stores.successor import (
+from threefold.features.drill.drill_identity import system_id
+from threefold.host.init.from_stores.successor import (
     has_source,
     mark_recovered,
     point_at_recovered,
     replace_settings,
     replace_switch,
 )
-from threefold.workflows.deployment_reader import deployment_of
-from threefold.workflows.disaster.recovery import protected_server
-from threefold.workflows.disaster.rolled_back import without_rolled_back
-from threefold.workflows.disaster.takeover_checks import refuse_during_switch, refuse_unless_lost
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.machine.malloc import keep_large_blocks
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.parsing.time_text import iso_milliseconds
+from threefold.recover.before.first_questions import protected_server
+from threefold.recover.before.rolled_back import without_rolled_back
+from threefold.recover.before.takeover_checks import refuse_during_switch, refuse_unless_lost
+from threefold.recover.files.file_sets import only_files_remain
+from threefold.recover.folder.marker import read_marker
+from threefold.recover.machine.first_checks import keep_used_database, sole_recovery
+from threefold.recover.plan.targets import Latest
+from threefold.recover.point.kept_history import has_history
+from threefold.recover.request import RecoveryRequest, ServerOptions
+from threefold.recover.run import recover as recover_now
+from threefold.settings.components import Components, journal_of
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.toml_tables import with_key
 
 
 async def recover(given: RecoverOptions) -> None:

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.engine.recover.plan.log import only_store
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.workflows.deployment_reader import deployment_of
-from threefold.workflows.disaster.stored_settings import read_newest
+from threefold.recover.plan.log import only_store
+from threefold.settings.components import Components
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.stored_settings import read_newest
 
 
 @asynccontextmanager

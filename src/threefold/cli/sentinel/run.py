@@ -8,17 +8,17 @@ import socket
 from functools import partial
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import calm_gate, conninfo_of, open_parts
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.sentinel.options import SentinelOptions
 from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.systems import serve_systems
-from threefold.engine.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
-from threefold.engine.failover.detection.monitor_report import REPORT_INTERVAL_S
-from threefold.engine.failover.detection.sentinel import run_sentinel
+from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
+from threefold.features.failover.detection.monitor_report import REPORT_INTERVAL_S
+from threefold.features.failover.detection.sentinel import run_sentinel
+from threefold.health.monitor.monitor_wiring import Monitors
 from threefold.kernel.errors import BadInput
 from threefold.kernel.report import log_event
-from threefold.workflows.serving.monitoring import Monitors
+from threefold.settings.components import calm_gate, conninfo_of, open_parts
+from threefold.settings.sections.sections import Settings
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 

@@ -10,16 +10,16 @@ from rich.markup import escape
 
 from threefold.cli.service.options import InstallDatabaseOptions
 from threefold.cli.shared.common import execute
-from threefold.engine.recover.folder.lasting_place import temporary_parent
+from threefold.host.systemd.database_owner import run_by
+from threefold.host.systemd.database_service import hand_over, port_of, service_for
+from threefold.host.systemd.database_starters import find_starters, rivals
+from threefold.host.systemd.sudo import become_root
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.installation import systemd_runs
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
-from threefold.service.database_owner import run_by
-from threefold.service.database_service import hand_over, port_of, service_for
-from threefold.service.database_starters import find_starters, rivals
-from threefold.service.sudo import become_root
+from threefold.recover.folder.lasting_place import temporary_parent
 
 _FIRST_LOGIN_UID: Final = 1000  # logind removes the shared memory of such users at their logout (RemoveIPC)
 

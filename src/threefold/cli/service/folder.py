@@ -8,29 +8,29 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from threefold.assembly.settings import IF_LOST
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.service.install import install_services
 from threefold.cli.service.options import InstallOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.existing_database import configured_primary
 from threefold.cli.shared.find_settings import system_files
 from threefold.cli.shared.invocation import use_settings
+from threefold.host.init.known_systems import note_in_use
+from threefold.host.systemd.folder_services import user_for
+from threefold.host.systemd.roles import Role
+from threefold.host.systemd.shell_variables import keep_variables, key_warnings, missing_variables
+from threefold.host.systemd.sudo import become_root
+from threefold.host.systemd.system_services import system_services
+from threefold.host.systemd.system_settings import SystemSettings, read_folder
+from threefold.host.systemd.take_over import up_runs
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.host.up.file_agents import NONE, agent_names, local_agents
+from threefold.host.up.shutdown import servers
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.service.folder_services import user_for
-from threefold.service.roles import Role
-from threefold.service.shell_variables import keep_variables, key_warnings, missing_variables
-from threefold.service.sudo import become_root
-from threefold.service.system_services import system_services
-from threefold.service.system_settings import SystemSettings, read_folder
-from threefold.service.take_over import up_runs
-from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.setup.home import Home, admin_option
-from threefold.setup.known_systems import note_in_use
-from threefold.supervisor.file_agents import NONE, agent_names, local_agents
-from threefold.supervisor.shutdown import servers
-from threefold.workflows.deployment_reader import ownership_of
+from threefold.settings.deployment_reader import ownership_of
+from threefold.settings.home import Home, admin_option
+from threefold.settings.sections import IF_LOST
+from threefold.settings.sections.sections import Settings
 
 
 def folder_named(text: str) -> Path | str:

@@ -8,19 +8,19 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from threefold.assembly.bootstrap.console_folder import STATE_DIR
 from threefold.cli.service.options import UnitOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.host.systemd import install
+from threefold.host.systemd.account import run_threefold
+from threefold.host.systemd.install import Installation
+from threefold.host.systemd.take_over import await_firewalls, check_hand_over, take_over, wait_for_successor
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS
+from threefold.host.systemd.units import Runtime, Service
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.installation import lasting_python, systemd_runs
-from threefold.service import install
-from threefold.service.account import run_threefold
-from threefold.service.install import Installation
-from threefold.service.take_over import await_firewalls, check_hand_over, take_over, wait_for_successor
-from threefold.service.unit_folder import SYSTEM_UNITS
-from threefold.service.units import Runtime, Service
+from threefold.settings.console_folder import STATE_DIR
 
 
 def install_services(

@@ -11,16 +11,16 @@ import sys
 from pathlib import Path
 from typing import Final, NoReturn
 
+from threefold.host.systemd.install import remove_units, restart_in_turn
+from threefold.host.systemd.package_use import package_processes, package_units, unused_versions
+from threefold.host.systemd.roles import Role
+from threefold.host.systemd.systemctl import unit_states
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.installation import DEBIAN_HOME, package_folder
 from threefold.kernel.output.user_shell import SYSTEM_PATH
-from threefold.service.install import remove_units, restart_in_turn
-from threefold.service.package_use import package_processes, package_units, unused_versions
-from threefold.service.roles import Role
-from threefold.service.systemctl import unit_states
-from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
 
 _POLICY: Final = Path("/usr/sbin/policy-rc.d")  # with it, an administrator forbids packages to restart services
 _FORBIDDEN: Final = 101

@@ -18,24 +18,24 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.settings.sections import load
-from threefold.assembly.settings.system_files import is_crm_only
 from threefold.cli.shared.existing_database import active_primary, configured_primary
 from threefold.cli.shared.find_settings import system_files
+from threefold.host.init.known_systems import noted_systems, was_released
+from threefold.host.init.primary_steps import released_names
+from threefold.host.systemd.account import find_account
+from threefold.host.systemd.package_use import other_units, package_processes, package_units
+from threefold.host.systemd.roles import Role
+from threefold.host.systemd.unit_folder import InstalledUnit
+from threefold.host.systemd.units import values_of
 from threefold.kernel import local_files
 from threefold.kernel.disk.variables_file import usable_variables
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.user_shell import SYSTEM_PATH
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.service.account import find_account
-from threefold.service.package_use import other_units, package_processes, package_units
-from threefold.service.roles import Role
-from threefold.service.unit_folder import InstalledUnit
-from threefold.service.units import values_of
-from threefold.setup.home import Home
-from threefold.setup.known_systems import noted_systems, was_released
-from threefold.setup.primary_steps import released_names
+from threefold.settings.home import Home
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.system_files import is_crm_only
 
 _AWAITED_ROLES: Final = frozenset({Role.PROTECT, Role.FILES, Role.GUARD, Role.STORES})
 _STORES_TIMEOUT_S: Final = 5.0

@@ -19,20 +19,20 @@ from threefold.cli.service.options import (
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
 from threefold.cli.shared.past_folder import refuse_past
+from threefold.host.systemd.install import remove_units, restart_in_turn
+from threefold.host.systemd.restart_check import refuse_unusable_settings
+from threefold.host.systemd.roles import Role, is_bridge, parse_roles
+from threefold.host.systemd.storage_service import storage_service
+from threefold.host.systemd.sudo import become_root
+from threefold.host.systemd.system_services import shared_services, system_services
+from threefold.host.systemd.system_settings import read_system
+from threefold.host.systemd.systemctl import unit_states
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.user_shell import calling_shell
 from threefold.kernel.output.words import plural
-from threefold.service.install import remove_units, restart_in_turn
-from threefold.service.restart_check import refuse_unusable_settings
-from threefold.service.roles import Role, is_bridge, parse_roles
-from threefold.service.storage_service import storage_service
-from threefold.service.sudo import become_root
-from threefold.service.system_services import shared_services, system_services
-from threefold.service.system_settings import read_system
-from threefold.service.systemctl import unit_states
-from threefold.service.unit_folder import SYSTEM_UNITS, installed_units, units_of
 
 
 def install(given: InstallOptions) -> None:

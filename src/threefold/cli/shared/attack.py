@@ -13,10 +13,10 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Threef
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import plural, size, together
 from threefold.kernel.parsing.time_text import iso_milliseconds, read_moment
+from threefold.recover.attack.attack_evidence import Search, search_for_traces
+from threefold.recover.attack.attack_traces import Sign, Trace, Traces
 from threefold.storage.stores.address import StoreConfig, is_sftp
 from threefold.storage.stores.keeping import ATTACK_PAGE
-from threefold.workflows.disaster.attack_evidence import Search, search_for_traces
-from threefold.workflows.disaster.attack_traces import Sign, Trace, Traces
 
 _NOW: Final = "now"
 _STEP_BACK: Final = timedelta(seconds=10)

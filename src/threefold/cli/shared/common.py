@@ -15,18 +15,18 @@ from getpass import getpass, getuser
 from pathlib import Path
 from typing import Any, TypeVar
 
-from threefold.assembly import telemetry
-from threefold.assembly.bootstrap.no_credentials import credential_warnings
-from threefold.assembly.settings.sections import Settings, load_without_invalid
-from threefold.assembly.settings.values import duration
 from threefold.cli.shared.find_settings import refuse_if_system_not_named
 from threefold.cli.shared.output import STARTER, Output
+from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.crypto import shares
 from threefold.kernel.crypto.shares import RestoredSecret
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.event_loop import EventLoop
-from threefold.service.notify import notify_ready
+from threefold.kernel.process import log_format
+from threefold.settings.no_credentials import credential_warnings
+from threefold.settings.sections.sections import Settings, load_without_invalid
+from threefold.settings.sections.values import duration
 from threefold.storage.stores.connecting.caller import connecting_as
 from threefold.storage.stores.connecting.policy import Role
 
@@ -53,7 +53,7 @@ def settings(config: Path, output: Output, unused: tuple[str, ...] = (), *, advi
 
 
 def _starter(found: Settings) -> str:
-    from threefold.workflows.status.health import setup_of  # noqa: PLC0415 - a slow import, which few messages need
+    from threefold.health.rules.health_settings import setup_of  # noqa: PLC0415 - a slow import, which few messages need
 
     command = setup_of(found).protect
     return command and (
@@ -72,9 +72,9 @@ def naming_stopped_stores(found: Settings) -> Iterator[None]:
     try:
         yield
     except Unavailable as error:
-        from threefold.setup.home import Home  # noqa: PLC0415 - a slow import
-        from threefold.supervisor.up_lock import is_free  # noqa: PLC0415
-        from threefold.workflows.deployment_reader import deployment_of  # noqa: PLC0415
+        from threefold.host.up.up_lock import is_free  # noqa: PLC0415
+        from threefold.settings.deployment_reader import deployment_of  # noqa: PLC0415
+        from threefold.settings.home import Home  # noqa: PLC0415 - a slow import
 
         home = Home(found.folder, found)
         unreachable = any(f"{store.name} cannot be reached" in error.message for store in home.local_stores)
@@ -108,13 +108,13 @@ def user_at_host() -> str:
 
 def opener_from(passphrase_file: Path | None, share_files: list[Path] | None) -> Opener | None:
     """The passphrase or shares that the options name, to open the wrapped key in the stores. Raises BadInput."""
-    from threefold.assembly.bootstrap import keys  # noqa: PLC0415 - not every verb opens the stores
+    from threefold.settings import master_keys  # noqa: PLC0415 - not every verb opens the stores
 
     if passphrase_file is not None and share_files:
         raise BadInput("both a passphrase and shares were given", hint="give only one of the two")
     if share_files:
-        return keys.shares_from(share_files)
-    return keys.passphrase_from(passphrase_file) if passphrase_file is not None else None
+        return master_keys.shares_from(share_files)
+    return master_keys.passphrase_from(passphrase_file) if passphrase_file is not None else None
 
 
 def ask_opener() -> Opener | None:
@@ -156,7 +156,7 @@ def execute(
     ``role``: how it connects to the stores. A command says when it waits for a firewall.
     """
     as_log = logs or output.as_log
-    telemetry.configure(quiet=output.quiet or not as_log, lazy=not as_log)
+    log_format.configure(quiet=output.quiet or not as_log, lazy=not as_log)
 
     async def run() -> T:
         async with connecting_as(role, output.note):

@@ -12,27 +12,27 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
-from threefold.assembly.bootstrap.drill_identity import system_id
-from threefold.assembly.bootstrap.guard import guard_files
 from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.shared.stop_commands import commands_after_stop
-from threefold.engine.guard import process_lock
-from threefold.engine.health.manager import Tool
-from threefold.engine.health.manager_advice import REMOVE_HOOK, drop_slot
-from threefold.engine.production.standing import Role
+from threefold.features.drill.drill_identity import system_id
+from threefold.host.init.administrator import Administrator
+from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.init.primary_steps import release_refusal, released_names
+from threefold.host.up.processes import accepts_connections
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.output import words
-from threefold.setup.administrator import Administrator
-from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import Home
-from threefold.setup.primary_steps import release_refusal, released_names
-from threefold.supervisor.processes import accepts_connections
-from threefold.workflows.guard_process import guard_pid
+from threefold.protect.guard import process_lock
+from threefold.protect.guard.guard_process import guard_pid
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.protect.primary.cluster_manager import Tool
+from threefold.protect.primary.manager_advice import REMOVE_HOOK, drop_slot
+from threefold.protect.production.standing import Role
+from threefold.settings.components import active_site_reader, open_parts, primary_of
+from threefold.settings.home import Home
 
 _NOT_PRODUCTION: dict[Role | None, str] = {
     Role.COPY: "This database is a copy. Threefold's folder here still has production's keys.",

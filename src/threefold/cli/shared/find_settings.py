@@ -35,7 +35,7 @@ def all_systems(*, with_crm_only: bool = False) -> dict[str, Path]:
     ``with_crm_only`` adds the files that describe only a CRM, and so nothing to protect. Raises BadInput if there is no
     system, or if a variable would make them all one.
     """
-    from threefold.assembly.settings.system_files import is_valid_crm_only  # noqa: PLC0415 - only with --all
+    from threefold.settings.sections.system_files import is_valid_crm_only  # noqa: PLC0415 - only with --all
 
     files = {name: file for name, file in system_files().items() if with_crm_only or not is_valid_crm_only(file)}
     if not files:
@@ -81,14 +81,14 @@ def refuse_if_system_not_named(file: Path) -> None:
 
 def settings_of_services() -> list[Path]:
     """List the settings of the folders that this installation's services run."""
-    from threefold.service.unit_folder import served_settings  # noqa: PLC0415 - rarely needed
+    from threefold.host.systemd.unit_folder import served_settings  # noqa: PLC0415 - rarely needed
 
     return served_settings()
 
 
 def _or_lost(hint: str) -> str:
     """Add the way back for a user whose settings are lost."""
-    from threefold.assembly.settings import IF_LOST  # noqa: PLC0415 - the help does not need it
+    from threefold.settings.sections import IF_LOST  # noqa: PLC0415 - the help does not need it
 
     return f"{hint}; {IF_LOST}"
 

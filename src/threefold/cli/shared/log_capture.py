@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from threefold.assembly import telemetry
 from threefold.kernel.machine.malloc import share_one_heap
+from threefold.kernel.process import log_format
 from threefold.kernel.report import log_event
 
 _DRAIN_TIMEOUT_S: Final = 0.5  # a child process that outlives this one keeps the pipe open
@@ -31,7 +31,7 @@ def capture_output() -> Iterator[None]:
     original = os.dup(2)
     sys.stderr = _unbuffered(original)
     sys.stdout = _unbuffered(1)
-    telemetry.configure()
+    log_format.configure()
     logging.captureWarnings(True)
     sys.excepthook = lambda *error: log_event("uncaught exception", level="error", exc_info=error)
     threading.excepthook = sys.unraisablehook = _log_uncaught

@@ -41,13 +41,13 @@ def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
     if not names & (SERVERS | JOBS) or only_prints or not _has_own_streams():
         return nullcontext()
 
-    from threefold.assembly import telemetry  # noqa: PLC0415 - slow to import, and help does not need it
     from threefold.cli.shared.log_capture import capture_output  # noqa: PLC0415
+    from threefold.kernel.process import log_format  # noqa: PLC0415 - slow to import, and help does not need it
 
     if names & JOBS:
-        wanted = telemetry.is_journal(sys.stderr) and telemetry.is_journal(sys.stdout)
+        wanted = log_format.is_journal(sys.stderr) and log_format.is_journal(sys.stdout)
     else:
-        wanted = not sys.stderr.isatty() or os.environ.get("THREEFOLD_LOG") in telemetry.FORMATS
+        wanted = not sys.stderr.isatty() or os.environ.get("THREEFOLD_LOG") in log_format.FORMATS
     if not wanted:
         return nullcontext()
     LOG_MODE.set(True)

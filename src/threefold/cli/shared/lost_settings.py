@@ -12,14 +12,14 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from threefold.assembly.bootstrap.components import store_configs
-from threefold.assembly.bootstrap.no_credentials import lacks_credentials, store_argument
-from threefold.assembly.settings import IF_LOST
-from threefold.assembly.settings.sections import Settings, System, read_tables
-from threefold.assembly.settings.store import Store
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError, Unavailable
+from threefold.recover.before.find_systems import has_system, listed, search_store, systems_elsewhere
+from threefold.settings.components import store_configs
+from threefold.settings.no_credentials import lacks_credentials, store_argument
+from threefold.settings.sections import IF_LOST
+from threefold.settings.sections.sections import Settings, System, read_tables
+from threefold.settings.sections.store import Store
 from threefold.storage.stores.address import StoreConfig
-from threefold.workflows.disaster.find_systems import has_system, listed, search_store, systems_elsewhere
 
 _TIMEOUT_S = 10.0
 _ASK_TIMEOUT_S = 2.0  # whether the name is right; the usual error must not wait long for a store that hangs

@@ -16,10 +16,10 @@ from threefold.cli.shared.settings_options import home_folder, settings_file
 from threefold.kernel import local_files
 
 if TYPE_CHECKING:
-    from threefold.assembly.bootstrap.components import Components
-    from threefold.assembly.settings.sections import Settings
     from threefold.cli.shared.output import Output
     from threefold.kernel.crypto.wrapped_keys import Opener
+    from threefold.settings.components import Components
+    from threefold.settings.sections.sections import Settings
 
 # ruff: noqa: PLC0415 - the methods import what they need when a verb runs
 
@@ -169,9 +169,9 @@ class KeyOptions(SystemOptions):
     @asynccontextmanager
     async def open(self, verb: str) -> AsyncIterator["Components"]:
         """Open the stores; prompts for the passphrase if necessary. ``verb``: see `open_parts`."""
-        from threefold.assembly.bootstrap.components import open_parts
         from threefold.cli.shared.common import ask_opener, naming_stopped_stores
         from threefold.cli.shared.lost_settings import naming_other_systems
+        from threefold.settings.components import open_parts
 
         with naming_stopped_stores(self.settings):
             async with (

@@ -86,7 +86,7 @@ class Output:
     @property
     def may_show_secrets(self) -> bool:
         """A terminal and a program that reads JSON get secret links. A container's output is kept as a log."""
-        from threefold.assembly.telemetry import is_journal
+        from threefold.kernel.process.log_format import is_journal
 
         is_log = is_journal(sys.stdout) or in_image()
         return not is_log and (sys.stdout.isatty() or self.as_json)
@@ -199,9 +199,9 @@ class PlainNotes(NoProgress):
 
 def _log_result(parts: Iterable[RenderableType]) -> None:
     """Write each line of a result to stdout in the log's format, also with ``--quiet``."""
-    from threefold.assembly import telemetry
+    from threefold.kernel.process import log_format
 
-    handler = telemetry.LineHandler(sys.stdout)
+    handler = log_format.LineHandler(sys.stdout)
     for line in filter(str.strip, "\n".join(map(_without_markup, parts)).splitlines()):
         handler.handle(logging.makeLogRecord({"msg": line.strip(), "levelname": "INFO", "levelno": logging.INFO}))
 

@@ -29,10 +29,10 @@ def refuse_past(config: Path) -> None:
     """Raise Refused, with the steps to a new folder, if the settings have ``as_of``."""
     if not _has_as_of(config):
         return
-    from threefold.assembly.settings.sections import load  # noqa: PLC0415 - slow imports, which few folders need
+    from threefold.host.init.after_attack import steps_after_attack  # noqa: PLC0415
     from threefold.kernel.parsing.time_text import iso_milliseconds  # noqa: PLC0415
-    from threefold.setup.after_attack import steps_after_attack  # noqa: PLC0415
-    from threefold.setup.home import superuser_of  # noqa: PLC0415
+    from threefold.settings.home import superuser_of  # noqa: PLC0415
+    from threefold.settings.sections.sections import load  # noqa: PLC0415 - slow imports, which few folders need
 
     settings = load(config)
     if settings.system.as_of is None:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from threefold.kernel import local_files
-from threefold.setup.home import admin_option
+from threefold.settings.home import admin_option
 
 
 def note_services(folder: Path, *, were_removed: bool) -> None:

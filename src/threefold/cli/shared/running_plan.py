@@ -10,18 +10,18 @@ from typing import Final
 
 from starlette.types import ASGIApp
 
-from threefold.assembly.bootstrap.components import open_parts, store_configs
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.features.plan.plan_wiring import open_service
+from threefold.features.plan.service import PlanService
+from threefold.features.plan.web.app import create_app
+from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
-from threefold.operations.monitoring.endpoint import serve_metrics
-from threefold.operations.offsite_plan.service import PlanService
-from threefold.operations.offsite_plan.web.app import create_app
+from threefold.settings.components import open_parts, store_configs
+from threefold.settings.sections.sections import Settings
 from threefold.ui.web.access import Exposure
-from threefold.workflows.offsite_plan import open_service
 
 _REOPEN_PAUSE_S: Final = 10.0
 

@@ -11,10 +11,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.settings.sections import Settings, load
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import Report
+from threefold.settings.sections.sections import Settings, load
 
 _POLL_S: Final = 2.0
 

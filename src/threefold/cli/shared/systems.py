@@ -10,14 +10,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import execute, on_signal, with_hangup
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.options import ServerOptions
+from threefold.health.monitor.monitor_wiring import Monitors, monitoring
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.machine.open_files import raise_open_file_limit
+from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.connecting.policy import Role
-from threefold.workflows.serving.monitoring import Monitors, monitoring
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 
@@ -48,7 +48,7 @@ async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Pa
 
 
 async def _serve_all(verb: str, work: MonitoredWork, listen: str | None) -> None:
-    from threefold.workflows.serving.systems import Supervisor  # noqa: PLC0415 - after the lean import of structlog
+    from threefold.host.serving.systems import Supervisor  # noqa: PLC0415 - after the lean import of structlog
 
     async with monitoring(verb, None, listen) as monitors:
         supervisor = Supervisor(all_systems, partial(work, monitors), monitors.system, SystemClock())

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components, check_membership
-from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.cli.shared.words import moment
 from threefold.cli.snapshot.options import SnapshotOptions
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.operations.upkeep.pinning import Pinning
+from threefold.protect.leader.production_choice import require_production
+from threefold.settings.components import Components, check_membership
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.revisions import original
-from threefold.workflows.production import require_production
+from threefold.upkeep.prune.pinning import Pinning
+from threefold.upkeep.prune.prune_wiring import renewal_of
 
 
 def pinning_of(parts: Components) -> Pinning:

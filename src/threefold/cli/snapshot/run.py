@@ -12,26 +12,9 @@ from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import (
-    Components,
-    active_site_reader,
-    check_membership,
-    conninfo_of,
-)
-from threefold.assembly.settings.snapshot import snapshot_rate
 from threefold.cli.shared.progress import BarProgress
 from threefold.cli.shared.words import facts_table, moment
 from threefold.cli.snapshot.options import SnapshotOptions, Source
-from threefold.engine.health.beacon import LeaderStatus, find_leader
-from threefold.engine.production.judgement import read_postmaster
-from threefold.engine.protect.comparison import same_wal
-from threefold.engine.snapshot.needed_log import snapshot_log
-from threefold.engine.snapshot.pace import Pace
-from threefold.engine.snapshot.parent import Incremental
-from threefold.engine.snapshot.run import SnapshotInfo, take_snapshot
-from threefold.engine.snapshot.server_link import ServerLink, StandbyUnavailable, ViaStandby, standby_errors
-from threefold.engine.snapshot.server_record import record_server
-from threefold.engine.snapshot.settled import until_settled
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
@@ -41,12 +24,24 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
+from threefold.protect.leader.comparison import same_wal
+from threefold.protect.leader.production_choice import naming_successor, require_production
+from threefold.protect.production.judgement import read_postmaster
+from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
+from threefold.protect.snapshot.needed_log import snapshot_log
+from threefold.protect.snapshot.pace import Pace
+from threefold.protect.snapshot.parent import Incremental
+from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
+from threefold.protect.snapshot.server_link import ServerLink, StandbyUnavailable, ViaStandby, standby_errors
+from threefold.protect.snapshot.server_record import record_server
+from threefold.protect.snapshot.settled import until_settled
+from threefold.settings.components import Components, active_site_reader, check_membership, conninfo_of
+from threefold.settings.sections.snapshot import snapshot_rate
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.chunk_store import Vault
-from threefold.workflows.production import naming_successor, require_production
 
 if TYPE_CHECKING:
-    from threefold.operations.upkeep.renew import RenewalResult
+    from threefold.upkeep.prune.renew import RenewalResult
 
 _BEACON_PAUSES_S = (0.0, 1.0, 3.0)  # before each attempt to read it
 _CONNECT_TIMEOUT_S = 10.0
@@ -125,13 +120,13 @@ async def _leader(parts: Components) -> LeaderStatus:
 
 async def _look_for_lost_data(parts: Components, warn: Callable[[str], None]) -> None:
     """Record what the stores have lost. A snapshot ends a loss of the database, and runs more often than a scrub."""
-    from threefold.operations.integrity.review import review  # noqa: PLC0415 - slow, and only needed at the end
+    from threefold.upkeep.lost_data.review import review  # noqa: PLC0415 - slow, and only needed at the end
 
     await review(Vault(parts.stores, parts.keyring, parts.clock), warn, sets=parts.settings.files)
 
 
 async def _lock(parts: Components, vault: Vault, snapshot: str) -> RenewalResult | None:
-    from threefold.assembly.bootstrap.upkeep import renewal_of  # noqa: PLC0415 - slow, and only needed with locks
+    from threefold.upkeep.prune.prune_wiring import renewal_of  # noqa: PLC0415 - slow, and only needed with locks
 
     renewal = renewal_of(parts)
     return await renewal.snapshot(vault, snapshot) if renewal else None

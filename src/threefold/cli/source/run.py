@@ -10,7 +10,6 @@ import psycopg
 import typer
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.source import pg_dump_finder, source_config
 from threefold.cli.shared.common import execute, until_signal
 from threefold.cli.shared.output import Output
 from threefold.cli.source import view as source_view
@@ -23,19 +22,20 @@ from threefold.cli.source.options import (
     RunOptions,
     StatusOptions,
 )
-from threefold.engine.source import operations, preflight, promotion, rehearsal
-from threefold.engine.source.assessment import assess_copy
-from threefold.engine.source.follower import CopyPromoted, Follower
-from threefold.engine.source.observation import observe
-from threefold.engine.source.session import message_of
+from threefold.features.managed_database import operations, preflight, promotion, rehearsal
+from threefold.features.managed_database.assessment import assess_copy
+from threefold.features.managed_database.follower import CopyPromoted, Follower
+from threefold.features.managed_database.observation import observe
+from threefold.features.managed_database.session import message_of
+from threefold.features.managed_database.source_wiring import pg_dump_finder, source_config
+from threefold.health.monitor.endpoint import serve_metrics
+from threefold.health.status.copy_form import copy_json, time_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import plural
 from threefold.kernel.report import log_event
-from threefold.operations.monitoring.endpoint import serve_metrics
-from threefold.operations.status.copy_form import copy_json, time_of
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.storage.stores.connecting.policy import Role
 

@@ -8,15 +8,15 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.shared.words import facts_table, moment, table
-from threefold.engine.health.protection import Protection
+from threefold.health.rules.protection import Protection
+from threefold.health.status.copy_form import copy_state, time_of
 from threefold.kernel.output.words import duration, plural, size
-from threefold.operations.status.copy_form import copy_state, time_of
 
 if TYPE_CHECKING:  # `threefold status` loads these only with [source]
-    from threefold.engine.source.assessment import CopyCondition
-    from threefold.engine.source.config import SourceConfig
-    from threefold.engine.source.promotion import Promotion
-    from threefold.engine.source.rows.compare import TableComparison
+    from threefold.features.managed_database.assessment import CopyCondition
+    from threefold.features.managed_database.config import SourceConfig
+    from threefold.features.managed_database.promotion import Promotion
+    from threefold.features.managed_database.rows.compare import TableComparison
     from threefold.kernel.output.finding import Finding
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import open_parts
 from threefold.cli.standby.options import StandbyOptions
-from threefold.engine.standby.copy import CopyDeps
-from threefold.engine.standby.replica import make_replica
+from threefold.features.standby.copy import CopyDeps
+from threefold.features.standby.replica import make_replica
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.words import size
+from threefold.settings.components import open_parts
 
 
 async def create_replica(given: StandbyOptions, folder: Path) -> None:

@@ -5,22 +5,22 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from threefold.assembly.bootstrap.components import open_parts, site_of, store_configs
-from threefold.assembly.bootstrap.failover import agent_of, lock_data_dir
-from threefold.assembly.bootstrap.site_paths import data_dir_of
-from threefold.assembly.settings.sections import Settings, Site
 from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.cli.standby.options import StandbyOptions
 from threefold.cli.standby.replica import create_replica
-from threefold.engine.failover.agent import Agent
+from threefold.features.failover.agent import Agent
+from threefold.features.failover.failover_wiring import agent_of, lock_data_dir
+from threefold.health.monitor.monitor_wiring import Monitors, monitoring
+from threefold.health.monitor.system_metrics import STANDBY_READY
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.metrics import Sample
 from threefold.kernel.report import log_event
-from threefold.operations.monitoring.system_metrics import STANDBY_READY
+from threefold.protect.leader.site_paths import data_dir_of
+from threefold.settings.components import open_parts, site_of, store_configs
+from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.stores.connecting.policy import Role
-from threefold.workflows.serving.monitoring import Monitors, monitoring
 
 
 def standby(given: StandbyOptions) -> None:

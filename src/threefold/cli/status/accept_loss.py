@@ -10,11 +10,11 @@ from dataclasses import replace
 from rich.markup import escape
 
 from threefold.cli.status.options import StatusOptions
-from threefold.engine.health.loss import describe
-from threefold.engine.health.stored_losses import StoredLosses
+from threefold.health.status.loss_form import loss_json
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import sentence
-from threefold.operations.status.loss_form import loss_json
+from threefold.protect.reports.lost_commits import describe
+from threefold.protect.reports.stored_losses import StoredLosses
 from threefold.storage.quorum.recovery_reader import read_extent
 
 

@@ -10,12 +10,12 @@ from rich.markup import escape
 from threefold.cli.shared.words import table
 from threefold.cli.status.files import coloured
 from threefold.cli.status.view import indented
-from threefold.engine.health.cause_words import plain
-from threefold.engine.health.protection import GRAVEST
+from threefold.health.rules.cause_words import plain
+from threefold.health.rules.protection import GRAVEST
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.wording import systems_summary
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import plural
-from threefold.operations.status.system_status import ProtectionStatus
-from threefold.operations.status.wording import systems_summary
 
 
 def systems_lines(rows: list[ProtectionStatus], *, verbose: bool = False) -> list[RenderableType]:

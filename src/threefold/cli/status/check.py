@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from threefold.engine.health.loss import LossState, remedy
-from threefold.engine.health.protection import Protection
+from threefold.health.rules.protection import Protection
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.wording import protected_text, state_text, with_start
 from threefold.kernel.output.finding import Finding
-from threefold.operations.status.system_status import ProtectionStatus
-from threefold.operations.status.wording import protected_text, state_text, with_start
+from threefold.protect.reports.lost_commits import LossState, remedy
 
 _NAMED_SYSTEMS: Final = 10
 _CODES: Final = {

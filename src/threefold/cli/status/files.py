@@ -9,12 +9,12 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.shared.words import table
-from threefold.engine.check.applications import NO_FILES, without_files
-from threefold.engine.health.left_out import DATABASE
-from threefold.engine.health.protection import Protection
+from threefold.health.requirements.applications import NO_FILES, without_files
+from threefold.health.rules.protection import Protection
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.wording import TONES, Tone, files_remarks, files_rpo_text
 from threefold.kernel.output.words import size
-from threefold.operations.status.system_status import ProtectionStatus
-from threefold.operations.status.wording import TONES, Tone, files_remarks, files_rpo_text
+from threefold.protect.applications.left_out import DATABASE
 
 COLOURS: Final = {Tone.BAD: "red", Tone.UNKNOWN: "yellow", Tone.WARNING: "yellow", Tone.GOOD: "green"}
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.status.summary import ALWAYS_SHOWN
-from threefold.engine.health.causes import Event, Origin, events_of
+from threefold.health.rules.causes import Event, Origin, events_of
+from threefold.health.status.conclusion import is_elsewhere
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.host.up.up_lock import is_free
 from threefold.kernel.output.finding import Finding, Phrase, Severity
-from threefold.operations.status.system_status import ProtectionStatus
-from threefold.supervisor.up_lock import is_free
-from threefold.workflows.deployment import Runner
-from threefold.workflows.deployment_reader import deployment_of, ownership_of
-from threefold.workflows.status.conclusion import is_elsewhere
+from threefold.settings.deployment import Runner
+from threefold.settings.deployment_reader import deployment_of, ownership_of
+from threefold.settings.sections.sections import Settings
 
 
 def with_release_as_cause(status: ProtectionStatus, settings: Settings, *, stores_stopped: bool) -> ProtectionStatus:

@@ -9,9 +9,6 @@ from contextlib import redirect_stderr
 import typer
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import open_unchecked
-from threefold.assembly.bootstrap.no_credentials import credential_remedies
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.lost_settings import naming_other_systems
@@ -20,18 +17,21 @@ from threefold.cli.status.accept_loss import accept_loss
 from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
 from threefold.cli.status.released import with_release_as_cause
+from threefold.health.checks.site_stores import site_finding
+from threefold.health.checks.survival import worth_saying
+from threefold.health.status.all_systems import read_systems
+from threefold.health.status.collector import read_protection, read_status
+from threefold.health.status.json_form import status_json, systems_json
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.host.up.up_lock import is_free
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.open_files import raise_open_file_limit
-from threefold.operations.status.json_form import status_json, systems_json
-from threefold.operations.status.system_status import ProtectionStatus
+from threefold.settings.components import open_unchecked
+from threefold.settings.deployment_reader import deployment_of, ownership_of
+from threefold.settings.no_credentials import credential_remedies
+from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.connecting.policy import Role
-from threefold.supervisor.up_lock import is_free
-from threefold.workflows.checks.site_stores import site_finding
-from threefold.workflows.checks.survival import worth_saying
-from threefold.workflows.deployment_reader import deployment_of, ownership_of
-from threefold.workflows.status.all_systems import read_systems
-from threefold.workflows.status.collector import read_protection, read_status
 
 
 def status(given: StatusOptions) -> None:

@@ -7,9 +7,9 @@ from rich.table import Table
 
 from threefold.cli.shared.words import table
 from threefold.cli.status.files import COLOURS
-from threefold.operations.status import site_words
-from threefold.operations.status.system_status import Sites
-from threefold.operations.status.wording import Line
+from threefold.health.status import site_words
+from threefold.health.status.system_status import Sites
+from threefold.health.status.wording import Line
 
 
 def sites_lines(sites: Sites) -> list[Table | str]:

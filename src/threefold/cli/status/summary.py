@@ -18,23 +18,23 @@ from rich.markup import escape
 from threefold.cli.status import view
 from threefold.cli.status.files import COLOURS, gap_lines
 from threefold.cli.status.sites import sites_lines
-from threefold.engine.health.cause_words import plain, what_happened, with_one_restart
-from threefold.engine.health.causes import ERASED, Event, Origin, events_of
-from threefold.engine.health.commit_wait import WAIT
-from threefold.engine.health.protection import Assessment
-from threefold.engine.health.survival import Survival
+from threefold.health.rules.cause_words import plain, what_happened, with_one_restart
+from threefold.health.rules.causes import ERASED, Event, Origin, events_of
+from threefold.health.rules.protection import Assessment
+from threefold.health.status import wording
+from threefold.health.status.possible_loss import loss_sentence, recovery_would_fail
+from threefold.health.status.recovery_outlook import long_log, unsized_sets
+from threefold.health.status.system_status import ProtectionStatus, SystemStatus
+from threefold.health.status.wording import Line, Tone
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.notes import Doubt, StoreAway
 from threefold.kernel.output.words import moment, sentence
-from threefold.operations.recovery_time.outlook import Outlook
-from threefold.operations.recovery_time.words import about
-from threefold.operations.status import wording
-from threefold.operations.status.possible_loss import loss_sentence, recovery_would_fail
-from threefold.operations.status.recovery_outlook import long_log, unsized_sets
-from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
-from threefold.operations.status.wording import Line, Tone
 from threefold.postgres.host_choice import Role
+from threefold.protect.primary.commit_wait import WAIT
+from threefold.protect.reports.survival import Survival
+from threefold.recover.estimate.outlook import Outlook
+from threefold.recover.estimate.words import about
 
 # Findings that belong to an outage, and still have a reason or a remedy of their own.
 ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})

@@ -15,20 +15,20 @@ from rich.table import Table
 from threefold.cli.shared.words import facts_table, table
 from threefold.cli.status.files import COLOURS, files_lines
 from threefold.cli.status.sites import sites_lines
-from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.protection import Assessment, LeaderSeen, StoreSeen
-from threefold.engine.undo.alerts.beacon import Alert
+from threefold.features.undo.alerts.beacon import Alert
+from threefold.health.rules.protection import Assessment, LeaderSeen, StoreSeen
+from threefold.health.status import wording
+from threefold.health.status.recovery_outlook import LONG_LOG_HINT, basis, long_log
+from threefold.health.status.standing_form import open_fork_text
+from threefold.health.status.system_status import ProtectionStatus, SystemStatus
+from threefold.health.status.watcher import Watcher
+from threefold.health.status.wording import Line, Tone
 from threefold.kernel.output.finding import Severity
 from threefold.kernel.output.words import duration, size
-from threefold.operations.recovery_time.outlook import Outlook
-from threefold.operations.recovery_time.words import about
-from threefold.operations.status import wording
-from threefold.operations.status.recovery_outlook import LONG_LOG_HINT, basis, long_log
-from threefold.operations.status.standing import open_fork_text
-from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
-from threefold.operations.status.watcher import Watcher
-from threefold.operations.status.wording import Line, Tone
 from threefold.postgres.host_choice import HostState, Role
+from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.recover.estimate.outlook import Outlook
+from threefold.recover.estimate.words import about
 
 _MAX_ALERTS: Final = 3
 

@@ -7,13 +7,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib.resources import files
 
-from threefold.assembly import telemetry
 from threefold.cli.storage.options import InitOptions, ServeOptions, SftpProgramOptions
+from threefold.health.monitor.endpoint import serve_metrics
+from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.process import log_format
 from threefold.kernel.report import log_event
-from threefold.operations.monitoring.endpoint import serve_metrics
-from threefold.service.notify import notify_ready
 from threefold.storage.server.engine import EngineOptions
 from threefold.storage.server.metrics import StorageMetrics
 from threefold.storage.server.serve import ServeConfig, create_bucket
@@ -41,7 +41,7 @@ def serve(given: ServeOptions) -> None:
     host, _, port = given.listen.rpartition(":")
     if not host or not port.isdecimal():
         raise BadInput(f"invalid address {given.listen!r}: it must be HOST:PORT", hint="for example 127.0.0.1:9101")
-    telemetry.configure(quiet=given.quiet)
+    log_format.configure(quiet=given.quiet)
     return_large_blocks()
     engine = EngineOptions() if given.min_free is None else EngineOptions(min_free_bytes=given.min_free)
     for name in given.bucket or []:

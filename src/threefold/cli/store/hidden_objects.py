@@ -6,14 +6,14 @@ import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from threefold.assembly.bootstrap.components import store_configs
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.attack import showing_traces
 from threefold.cli.shared.options import CONFIG, AsOfOptions, KeyOptions
+from threefold.host.init.from_stores.successor import is_new
 from threefold.kernel.crypto.wrapped_keys import WrongOpener
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.operations.upkeep.hidden.signs import hiding_sentence, hiding_stores, name_hidden_objects
-from threefold.setup.from_stores.successor import is_new
+from threefold.recover.attack.unhide.signs import hiding_sentence, hiding_stores, name_hidden_objects
+from threefold.settings.components import store_configs
 from threefold.storage.stores.address import StoreConfig
 
 

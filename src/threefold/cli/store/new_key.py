@@ -9,22 +9,22 @@ from typing import Any, Final
 
 import tomlkit
 
-from threefold.assembly.bootstrap.components import config_of
-from threefold.assembly.bootstrap.no_credentials import keys_to_enter, variables_of
-from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.store import SECRET_FILES, Store
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.from_stores.given import GivenStore
+from threefold.host.init.settings_change import change_settings, store_secret
+from threefold.host.systemd.restart_check import services_lack
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import owner_of
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.parsing import text_file
-from threefold.service.restart_check import services_lack
-from threefold.setup.from_stores.given import GivenStore
-from threefold.setup.init_database.dialogue import Dialogue
-from threefold.setup.settings_change import change_settings, store_secret
+from threefold.recover.before.find_systems import has_system
+from threefold.settings.components import config_of
+from threefold.settings.no_credentials import keys_to_enter, variables_of
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.store import SECRET_FILES, Store
 from threefold.storage.stores.store import Unknown, Unmarked
-from threefold.workflows.disaster.find_systems import has_system
 
 _PUBLIC: Final = "access_key_id"
 

@@ -1,7 +1,7 @@
 """`threefold store replace`: shows the progress of a store replacement, tests it, or abandons it.
 
-The DRaaS server carries out the replacement (protect/store_replacement.py). This command can be interrupted and run
-again at any time.
+The DRaaS server carries out the replacement (protect/leader/store_replacement.py). This command can be interrupted and
+run again at any time.
 """
 
 from __future__ import annotations
@@ -12,23 +12,25 @@ from typing import Any, Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components, named_stores
-from threefold.assembly.bootstrap.guard import refuse_on_copy
-from threefold.assembly.bootstrap.no_credentials import keys_to_enter
-from threefold.assembly.settings.sections import load
 from threefold.cli.init.restart import restart_lines
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import execute
 from threefold.cli.store.options import ReplaceOptions
-from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine
-from threefold.engine.health.wake_up import current_leader
-from threefold.engine.protect.fill import AHEAD
-from threefold.engine.protect.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
+from threefold.health.checks.site_stores import site_finding
+from threefold.host.systemd.folder_services import running_services
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import duration, size
-from threefold.operations.upkeep.listing import holdings
-from threefold.service.folder_services import running_services
+from threefold.protect.guard.guard_wiring import refuse_on_copy
+from threefold.protect.leader.fill import AHEAD
+from threefold.protect.leader.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
+from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, StoreLine
+from threefold.protect.reports.wake_up import current_leader
+from threefold.settings.components import Components, named_stores
+from threefold.settings.deployment_reader import deployment_of
+from threefold.settings.no_credentials import keys_to_enter
+from threefold.settings.sections.sections import load
+from threefold.settings.sftp_markers import mark_new_member
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
@@ -36,9 +38,7 @@ from threefold.storage.quorum.membership import ConfiguredStores, Membership, Me
 from threefold.storage.quorum.store_status import REPLACE_PAGE
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT, Unknown
-from threefold.workflows.checks.site_stores import site_finding
-from threefold.workflows.deployment_reader import deployment_of
-from threefold.workflows.markers import mark_new_member
+from threefold.upkeep.prune.listing import holdings
 
 _POLL_INTERVAL_S: Final = 2.0
 _POLLS_PER_COUNT: Final = 5

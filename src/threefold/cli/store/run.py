@@ -9,31 +9,31 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components, named_stores
-from threefold.assembly.bootstrap.guard import refuse_on_copy
-from threefold.assembly.bootstrap.no_credentials import UNKNOWN_BUCKET
-from threefold.assembly.bootstrap.upkeep import renewal_of
-from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.words import moment, table
 from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StatusOptions
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.rate_limit import rate_of
 from threefold.kernel.output.words import plural, size
-from threefold.operations.integrity.evidence import of_scrub
-from threefold.operations.integrity.review import record_failed_run, review
-from threefold.operations.upkeep.inventory import Inventory, StoreStatus, take_inventory
-from threefold.operations.upkeep.listing import StoreListing
-from threefold.operations.upkeep.renew import RenewalResult
-from threefold.operations.upkeep.score import FORMULA
-from threefold.operations.upkeep.scrub import Scrub, ScrubReport
-from threefold.operations.upkeep.scrub_words import last_scrub, loss, verdict
+from threefold.protect.guard.guard_wiring import refuse_on_copy
+from threefold.settings.components import Components, named_stores
+from threefold.settings.no_credentials import UNKNOWN_BUCKET
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sftp_markers import declare_empty
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, read_store_statuses
 from threefold.storage.stores.store import Unknown
 from threefold.storage.vault.chunk_store import Vault
-from threefold.workflows.markers import declare_empty
+from threefold.upkeep.lost_data.evidence import of_scrub
+from threefold.upkeep.lost_data.review import record_failed_run, review
+from threefold.upkeep.prune.listing import StoreListing
+from threefold.upkeep.prune.prune_wiring import renewal_of
+from threefold.upkeep.prune.renew import RenewalResult
+from threefold.upkeep.scrub.inventory import Inventory, StoreStatus, take_inventory
+from threefold.upkeep.scrub.score import FORMULA
+from threefold.upkeep.scrub.scrub import Scrub, ScrubReport
+from threefold.upkeep.scrub.scrub_words import last_scrub, loss, verdict
 
 _MAX_SHOWN: Final = 40
 

@@ -12,12 +12,11 @@ from typing import Any, Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import store_configs
-from threefold.assembly.bootstrap.keys import OPENER_HINT, keyring_from, opener_of_environment
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.words import table
 from threefold.cli.store.options import UnhideOptions
+from threefold.host.init.from_stores.given import given_stores
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.hardening import keep_out_of_dumps
 from threefold.kernel.crypto.keys import Keyring
@@ -25,12 +24,13 @@ from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
 from threefold.kernel.output.words import plural, size
 from threefold.kernel.parsing.time_text import read_moment
-from threefold.operations.upkeep.hidden.key_repair import StoreOutcome
-from threefold.operations.upkeep.hidden.run import Unhide
-from threefold.operations.upkeep.hidden.signs import of_system, systems_in
-from threefold.setup.from_stores.given import given_stores
+from threefold.recover.attack.unhide.key_repair import StoreOutcome
+from threefold.recover.attack.unhide.run import Unhide
+from threefold.recover.attack.unhide.signs import of_system, systems_in
+from threefold.recover.before.find_systems import NAME
+from threefold.settings.components import store_configs
+from threefold.settings.master_keys import OPENER_HINT, keyring_from, opener_of_environment
 from threefold.storage.stores.address import StoreConfig
-from threefold.workflows.disaster.find_systems import NAME
 
 _MAX_SHOWN: Final = 5
 

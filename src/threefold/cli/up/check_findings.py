@@ -8,11 +8,11 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.cli.shared.output import Output
-from threefold.engine.health.cause_words import plain
-from threefold.engine.health.survival import DELETABLE
-from threefold.operations.status.system_status import ProtectionStatus
-from threefold.workflows.checks.survival import NO_LOCK
-from threefold.workflows.status.setup_list import SetupItem
+from threefold.health.checks.survival import NO_LOCK
+from threefold.health.rules.cause_words import plain
+from threefold.health.status.setup_list import SetupItem
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.protect.reports.survival import DELETABLE
 
 Found = Mapping[str, Any]  # a finding of `threefold check --json`
 

@@ -6,18 +6,18 @@ import shlex
 from contextlib import suppress
 from typing import Final
 
-from threefold.assembly.bootstrap.console_folder import console_folder_of
 from threefold.cli.shared.output import Output
-from threefold.console.folder import LOCK, last_url, note_url
-from threefold.console.links import Links, Role
+from threefold.features.console.folder import LOCK, last_url, note_url
+from threefold.features.console.links import Links, Role
+from threefold.host.init.create import free_ports
+from threefold.host.init.ports import port_problem
+from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.servers import CONSOLE
+from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import ThreefoldError
-from threefold.setup.create import free_ports
-from threefold.setup.ports import port_problem
-from threefold.supervisor.restarts import RestartCallbacks
-from threefold.supervisor.servers import CONSOLE
-from threefold.supervisor.stack import Stack
+from threefold.settings.console_folder import console_folder_of
 
 _START_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1

@@ -9,11 +9,11 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.cli.shared.output import Output
+from threefold.health.status.outside_watch import has_connected_site
+from threefold.host.up.stack import Stack
+from threefold.host.up.up_lock import up_is_service
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.setup.home import Home
-from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import up_is_service
-from threefold.workflows.status.outside_watch import has_connected_site
+from threefold.settings.home import Home
 
 
 async def invite_administrator(stack: Stack, output: Output) -> dict[str, Any]:

@@ -19,9 +19,6 @@ from urllib.parse import urlsplit
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.crm_plugin import runs_crm
-from threefold.assembly.bootstrap.files_rows import references_by_database
 from threefold.cli.check.view import OF_A_SWITCH
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
@@ -36,36 +33,39 @@ from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.cli.up.shrink import Shrinker
 from threefold.cli.up.stopped import stop_report
-from threefold.engine.check.cluster_rules import SLOT
-from threefold.engine.health import manager_advice as advice
-from threefold.engine.health.active_site import APPLICATION_NAME
-from threefold.engine.health.recognition import recognise
-from threefold.engine.recover.folder.running_mark import is_present
+from threefold.features.crm_plugin import runs_crm
+from threefold.health.checks import site_stores
+from threefold.health.checks.subjects import OF_A_STORE
+from threefold.health.requirements.cluster_rules import SLOT
+from threefold.health.status.json_form import status_json
+from threefold.health.status.setup_list import SetupItem, setup_list
+from threefold.host.init import slot_limit
+from threefold.host.init.administrator import Administrator
+from threefold.host.init.existing_primary import Access
+from threefold.host.init.from_stores import successor
+from threefold.host.init.from_stores.first_login import first_login
+from threefold.host.init.primary_steps import setting_statements, wait_settings
+from threefold.host.systemd.folder_services import user_for
+from threefold.host.up import hand_over
+from threefold.host.up.flow import bring_up, snapshots_and_timeline, start_agents
+from threefold.host.up.restarts import RestartCallbacks, with_hint
+from threefold.host.up.schedule import Schedule
+from threefold.host.up.servers import CRM, PROTECT, SOURCE
+from threefold.host.up.stack import Stack
+from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.planned import SetUpMark
-from threefold.operations.status.json_form import status_json
-from threefold.service.folder_services import user_for
-from threefold.setup import slot_limit
-from threefold.setup.administrator import Administrator
-from threefold.setup.existing_primary import Access
-from threefold.setup.from_stores import successor
-from threefold.setup.from_stores.first_login import first_login
-from threefold.setup.home import Home
-from threefold.setup.primary_steps import setting_statements, wait_settings
+from threefold.protect.applications.recognition import recognise
+from threefold.protect.files.wiring.files_rows import references_by_database
+from threefold.protect.primary import manager_advice as advice
+from threefold.protect.primary.active_site import APPLICATION_NAME
+from threefold.recover.before.lone_store import lone_store_refusal
+from threefold.recover.folder.running_mark import is_present
+from threefold.settings.components import primary_of
+from threefold.settings.home import Home
 from threefold.storage.server.serve import create_bucket
-from threefold.supervisor import hand_over
-from threefold.supervisor.flow import bring_up, snapshots_and_timeline, start_agents
-from threefold.supervisor.restarts import RestartCallbacks, with_hint
-from threefold.supervisor.schedule import Schedule
-from threefold.supervisor.servers import CRM, PROTECT, SOURCE
-from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import HeldLock
-from threefold.workflows.checks import site_stores
-from threefold.workflows.checks.subjects import OF_A_STORE
-from threefold.workflows.disaster.lone_store import lone_store_refusal
-from threefold.workflows.status.setup_list import SetupItem, setup_list
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
 _PRIMARY_POLL_S: Final = 2.0
@@ -144,7 +144,7 @@ def _create_store(home: Home, name: str) -> None:
 
 
 class ExistingPrimarySteps:
-    """The steps of supervisor/flow.py for a primary that Threefold does not run."""
+    """The steps of host/up/flow.py for a primary that Threefold does not run."""
 
     def __init__(self, home: Home, given: UpOptions, administrator: Administrator | None) -> None:
         self.primary = database.configured_primary(home)

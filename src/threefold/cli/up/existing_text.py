@@ -10,17 +10,17 @@ from datetime import datetime
 from rich.markup import escape
 
 from threefold.cli.up.own_primary import quoted
-from threefold.engine.health import manager_advice as advice
-from threefold.engine.health.manager import Manager
+from threefold.host.init import slot_limit
+from threefold.host.init.existing_primary import Access, ExistingPrimary
+from threefold.host.init.primary_steps import Rights, role_statements, setting_statements
+from threefold.host.up.schedule import shown
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output import words
 from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.hosts import has_several
-from threefold.setup import slot_limit
-from threefold.setup.existing_primary import Access, ExistingPrimary
-from threefold.setup.home import Home, admin_option
-from threefold.setup.primary_steps import Rights, role_statements, setting_statements
-from threefold.supervisor.schedule import shown
+from threefold.protect.primary import manager_advice as advice
+from threefold.protect.primary.cluster_manager import Manager
+from threefold.settings.home import Home, admin_option
 
 
 @dataclass(frozen=True, slots=True)

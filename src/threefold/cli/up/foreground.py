@@ -9,22 +9,22 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.guard import guard_files
-from threefold.assembly.bootstrap.no_credentials import credential_warnings
 from threefold.cli.shared.output import Output
 from threefold.cli.up.log_printer import LogPrinter
 from threefold.cli.up.news import News
+from threefold.host.systemd.unit_folder import has_guard_service
+from threefold.host.up.guard import GuardDuty, GuardKeeper
+from threefold.host.up.lifetime import run_until_stopped
+from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.stack import Stack
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.service.unit_folder import has_guard_service
-from threefold.setup.home import Home
-from threefold.setup.home_folder import HomeFolder
-from threefold.supervisor.guard import GuardDuty, GuardKeeper
-from threefold.supervisor.lifetime import run_until_stopped
-from threefold.supervisor.restarts import RestartCallbacks
-from threefold.supervisor.stack import Stack
-from threefold.workflows.disaster.recovery_sheet import facts_of_primary, refresh_sheet
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.recover.sheet.recovery_sheet import facts_of_primary, refresh_sheet
+from threefold.settings.home import Home
+from threefold.settings.home_folder import HomeFolder
+from threefold.settings.no_credentials import credential_warnings
 
 
 async def run(

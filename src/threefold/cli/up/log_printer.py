@@ -10,12 +10,12 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.assembly.telemetry import is_journal
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.terminal import Terminal
 from threefold.cli.up.news import News
 from threefold.kernel.clock import SystemClock
-from threefold.setup.home_folder import HomeFolder
+from threefold.kernel.process.log_format import is_journal
+from threefold.settings.home_folder import HomeFolder
 
 _COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
 

@@ -7,15 +7,15 @@ import re
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.no_credentials import credential_remedies, credential_warnings, lacks_credentials
-from threefold.assembly.settings.toml_tables import OFF
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.question import may_ask
+from threefold.host.init.from_stores.successor import follows_attack, is_new
+from threefold.host.up.up_lock import is_free, up_is_service
 from threefold.kernel.parsing import text_file
-from threefold.setup.from_stores.successor import follows_attack, is_new
-from threefold.setup.home import Home
+from threefold.settings.home import Home
+from threefold.settings.no_credentials import credential_remedies, credential_warnings, lacks_credentials
+from threefold.settings.sections.toml_tables import OFF
 from threefold.storage.quorum.store_status import REPLACE_PAGE
-from threefold.supervisor.up_lock import is_free, up_is_service
 
 
 def with_missing_secrets(home: Home, given: UpOptions) -> Home:
@@ -30,8 +30,8 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
     from threefold.cli.init.restart import restart_lines  # noqa: PLC0415 - a complete folder does not need these
     from threefold.cli.init.secrets import SecretQuestions  # noqa: PLC0415
     from threefold.cli.init.terminal import TerminalDialogue  # noqa: PLC0415
-    from threefold.service.folder_services import running_services  # noqa: PLC0415
-    from threefold.setup.init_database.dialogue import Dialogue  # noqa: PLC0415
+    from threefold.host.init.for_database.dialogue import Dialogue  # noqa: PLC0415
+    from threefold.host.systemd.folder_services import running_services  # noqa: PLC0415
 
     is_running = bool(running_services(home.folder)) or not is_free(home.folder)
     is_setup = bool(is_new(home.settings) or given.recover or given.admin or given.service or is_running)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from threefold.engine.health.cause_words import plain
+from threefold.health.rules.cause_words import plain
 from threefold.kernel.output import state_events
 
 _RECORD: Final = re.compile(r"(?P<time>\S+) \[(?P<level>\w+)\] (?P<event>.*?)(?P<fields>(?: \w+=.*)?)")

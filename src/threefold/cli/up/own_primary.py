@@ -1,4 +1,4 @@
-"""The steps of `threefold up` for a PostgreSQL that runs in the folder, and their report (supervisor/flow.py)."""
+"""The steps of `threefold up` for a PostgreSQL that runs in the folder, and their report (host/up/flow.py)."""
 
 from __future__ import annotations
 
@@ -14,8 +14,6 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import primary_of
-from threefold.assembly.bootstrap.crm_plugin import runs_crm
 from threefold.cli.shared.output import Output
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.desk import desk_lines, invite_administrator
@@ -23,24 +21,26 @@ from threefold.cli.up.foreground import renew_sheet
 from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import missing_lines
-from threefold.engine.health.cause_words import plain
+from threefold.features.crm_plugin import runs_crm
+from threefold.health.rules.cause_words import plain
+from threefold.health.status.setup_list import SetupItem, setup_list
+from threefold.health.status.system_status import SystemStatus
+from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.systemd.notify import notify_ready
+from threefold.host.up.flow import snapshots_and_timeline, start_agents
+from threefold.host.up.lifetime import STOPPED_HINT
+from threefold.host.up.lost_primary import FolderContents, check_primary_folder
+from threefold.host.up.primary import places_of
+from threefold.host.up.primary_watch import watch_primary
+from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.schedule import Schedule
+from threefold.host.up.stack import Stack
+from threefold.host.up.up_lock import up_is_service
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.operations.status.system_status import SystemStatus
-from threefold.service.notify import notify_ready
-from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import Home
-from threefold.supervisor.flow import snapshots_and_timeline, start_agents
-from threefold.supervisor.lifetime import STOPPED_HINT
-from threefold.supervisor.lost_primary import FolderContents, check_primary_folder
-from threefold.supervisor.primary import places_of
-from threefold.supervisor.primary_watch import watch_primary
-from threefold.supervisor.restarts import RestartCallbacks
-from threefold.supervisor.schedule import Schedule
-from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import up_is_service
-from threefold.workflows.status.setup_list import SetupItem, setup_list
+from threefold.settings.components import primary_of
+from threefold.settings.home import Home
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,20 +10,13 @@ from typing import Any, Final, Self
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import open_unchecked, primary_of, with_members
 from threefold.cli.shared.output import Output
 from threefold.cli.up.question import answer_to, may_ask
-from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.cause_words import plain
-from threefold.engine.health.checks import reported
-from threefold.engine.production.judgement import Judgement, judge_primary
-from threefold.engine.production.standing import is_chosen
+from threefold.health.rules.cause_words import plain
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.setup.home import Home
-from threefold.workflows.production import (
+from threefold.protect.leader.production_choice import (
     choose_as_production,
     decide_open_fork,
     judge_despite,
@@ -31,6 +24,13 @@ from threefold.workflows.production import (
     standing_reason,
     withdraw_choice,
 )
+from threefold.protect.primary.active_site import PrimaryAddress
+from threefold.protect.production.judgement import Judgement, judge_primary
+from threefold.protect.production.standing import is_chosen
+from threefold.protect.reports.check_results import reported
+from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.settings.components import open_unchecked, primary_of, with_members
+from threefold.settings.home import Home
 
 _POLL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0

@@ -9,7 +9,7 @@ import termios
 from contextlib import suppress
 
 from threefold.cli.shared.output import Output
-from threefold.service.sudo import is_in_foreground
+from threefold.host.systemd.sudo import is_in_foreground
 
 
 def may_ask(output: Output) -> bool:

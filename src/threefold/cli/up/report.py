@@ -6,13 +6,13 @@ from typing import Final
 
 from rich.console import RenderableType
 
-from threefold.assembly.bootstrap.components import open_unchecked
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary, view
+from threefold.health.status.collector import read_status
+from threefold.health.status.system_status import SystemStatus
 from threefold.kernel.clock import SystemClock
-from threefold.operations.status.system_status import SystemStatus
-from threefold.setup.home import Home
-from threefold.workflows.status.collector import read_status
+from threefold.settings.components import open_unchecked
+from threefold.settings.home import Home
 
 _SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
 _DEGRADED_MEASUREMENTS: Final = 3

@@ -21,25 +21,25 @@ from typing import Final
 
 import psutil
 
-from threefold.assembly import telemetry
 from threefold.cli.shared.invocation import invocation, use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.cli.up.lossy_output import drop_output_without_room
+from threefold.host.up import hand_over
+from threefold.host.up.guard import GuardDuty, GuardKeeper
+from threefold.host.up.lifetime import run_until_stopped
+from threefold.host.up.log_files import LogPlaces
+from threefold.host.up.processes import InheritedProcess, OnLine
+from threefold.host.up.restarts import RestartCallbacks, beside
+from threefold.host.up.schedule import Schedule
+from threefold.host.up.servers import Servers, ServersState
+from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.process import log_format
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.version import version
-from threefold.setup.home_folder import HomeFolder
-from threefold.supervisor import hand_over
-from threefold.supervisor.guard import GuardDuty, GuardKeeper
-from threefold.supervisor.lifetime import run_until_stopped
-from threefold.supervisor.log_files import LogPlaces
-from threefold.supervisor.processes import InheritedProcess, OnLine
-from threefold.supervisor.restarts import RestartCallbacks, beside
-from threefold.supervisor.schedule import Schedule
-from threefold.supervisor.servers import Servers, ServersState
-from threefold.supervisor.up_lock import HeldLock
+from threefold.settings.home_folder import HomeFolder
 
 RESIDENT: Final = "THREEFOLD_UP_RESIDENT"  # the descriptor of the pickled `UpState`, or `TRIAL`
 TRIAL: Final = "trial"
@@ -75,7 +75,7 @@ def main(source: str) -> None:
     for descriptor in state.descriptors:
         os.set_inheritable(descriptor, False)
     drop_output_without_room()
-    telemetry.configure(quiet=True, lazy=True)
+    log_format.configure(quiet=True, lazy=True)
     try:
         with invocation(for_person=not state.output.as_json):
             use_settings(state.home.config)

@@ -14,16 +14,16 @@ from threefold.cli.shared.common import execute
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.cli.up.missing_secrets import with_missing_secrets
 from threefold.cli.up.options import UpOptions
+from threefold.host.systemd.folder_services import running_services, stopped_services
+from threefold.host.systemd.sudo import as_root
+from threefold.host.up import hand_over
+from threefold.host.up.preflight import refusal
+from threefold.host.up.survey import obstacles, standby_folder
+from threefold.host.up.up_lock import HeldLock, hold_up_lock, is_free, up_is_service
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import start_child
-from threefold.service.folder_services import running_services, stopped_services
-from threefold.service.sudo import as_root
-from threefold.setup.home import Home
-from threefold.supervisor import hand_over
-from threefold.supervisor.preflight import refusal
-from threefold.supervisor.survey import obstacles, standby_folder
-from threefold.supervisor.up_lock import HeldLock, hold_up_lock, is_free, up_is_service
+from threefold.settings.home import Home
 
 if TYPE_CHECKING:
     from threefold.cli.up.services import Installer
@@ -59,7 +59,7 @@ def _run_servers(home: Home, given: UpOptions, lock: HeldLock) -> Installer:
     from threefold.cli.up.own_primary import OwnPrimary  # noqa: PLC0415
     from threefold.cli.up.resident import report_hand_over  # noqa: PLC0415
     from threefold.cli.up.services import Installer  # noqa: PLC0415
-    from threefold.supervisor.flow import bring_up  # noqa: PLC0415
+    from threefold.host.up.flow import bring_up  # noqa: PLC0415
 
     output = given.output
     installer = Installer(home, output, requested=given.service)
@@ -138,7 +138,7 @@ def _stays(given: UpOptions, home: Home) -> bool:
 def _check_options(given: UpOptions, home: Home) -> None:
     """Check that the options of `threefold up` fit each other and the folder. Raises BadInput."""
     if given.agent:
-        from threefold.supervisor.file_agents import local_agents  # noqa: PLC0415 - a slow import
+        from threefold.host.up.file_agents import local_agents  # noqa: PLC0415 - a slow import
 
         local_agents(home.settings, given.agent)
     if given.stores_only and (given.admin or given.new_store or given.agent or given.service or given.take_over):

@@ -11,14 +11,14 @@ from rich.markup import escape
 
 from threefold.cli.shared.output import Output
 from threefold.cli.up.question import answer_to, may_ask
+from threefold.health.status.setup_list import SetupItem
+from threefold.host.systemd.sudo import as_root
+from threefold.host.up.restarts import with_hint
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import python_command, start_child
-from threefold.service.sudo import as_root
-from threefold.setup.home import Home
-from threefold.supervisor.restarts import with_hint
-from threefold.workflows.status.setup_list import SetupItem
+from threefold.settings.home import Home
 
 _POLL_S: Final = 0.5
 _QUESTION: Final = "Install the services now, so that Threefold survives a reboot? [Y/n] "

@@ -16,15 +16,15 @@ from typing import Final
 from threefold.cli.shared.output import Output
 from threefold.cli.up.foreground import guard_duty
 from threefold.cli.up.resident import RESIDENT, TRIAL, UpState
+from threefold.host.up.schedule import Schedule
+from threefold.host.up.stack import Stack
+from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.memory_file import memory_file
 from threefold.kernel.process.child_process import python_command, start_child_async
 from threefold.kernel.process.process_image import become, let_loop_act, stop_signals_held
 from threefold.kernel.version import version
-from threefold.setup.home_folder import HomeFolder
-from threefold.supervisor.schedule import Schedule
-from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import HeldLock
+from threefold.settings.home_folder import HomeFolder
 
 _POLL_S: Final = 2.0
 

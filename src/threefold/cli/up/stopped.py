@@ -11,14 +11,14 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from threefold.assembly.bootstrap.guard import is_known_not_production
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.existing_database import after_stop
 from threefold.cli.shared.output import Output
+from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.json_value import json_value
-from threefold.setup.existing_primary import ExistingPrimary
-from threefold.setup.home import Home
+from threefold.protect.guard.guard_wiring import is_known_not_production
+from threefold.settings.home import Home
 
 
 def stop_report(home: Home, primary: ExistingPrimary | None, output: Output) -> tuple[dict[str, Any], list[str]]:

@@ -6,24 +6,24 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.bootstrap.guard import refuse_on_copy
-from threefold.assembly.bootstrap.upgrade import situation_of
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.upgrade import view as upgrade_view
 from threefold.cli.upgrade.options import AcceptOptions, BeginOptions, CheckOptions, FinishOptions, ForgetOptions
-from threefold.engine.health.commit_wait import Effect, effect_of
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.postgres_versions import MAJORS
-from threefold.operations.upgrade import rules
-from threefold.operations.upgrade.observe import until_recoverable
-from threefold.operations.upgrade.processes import COMMANDS
-from threefold.operations.upgrade.registration import register
-from threefold.operations.upgrade.situation import Stage
-from threefold.operations.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE, WITHOUT_WAIT
+from threefold.protect.guard.guard_wiring import refuse_on_copy
+from threefold.protect.leader.production_choice import missing_take_over
+from threefold.protect.primary.commit_wait import Effect, effect_of
+from threefold.protect.registry.known_processes import COMMANDS
+from threefold.protect.registry.registration import register
+from threefold.settings.components import Components
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.vault.chunk_store import Vault
-from threefold.workflows.production import missing_take_over
+from threefold.upkeep.upgrade import rules
+from threefold.upkeep.upgrade.observe import until_recoverable
+from threefold.upkeep.upgrade.situation import Stage
+from threefold.upkeep.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE, WITHOUT_WAIT
+from threefold.upkeep.upgrade.upgrade_wiring import situation_of
 
 _FINISH_TIMEOUT_S: Final = 45.0
 _FINISH_POLL_S: Final = 1.0

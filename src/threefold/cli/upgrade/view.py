@@ -15,9 +15,9 @@ from rich.text import Text
 from threefold.cli.shared.words import facts_table, moment, table
 from threefold.kernel.features import Feature
 from threefold.kernel.version import version
-from threefold.operations.upgrade.processes import KnownProcess, lacking
-from threefold.operations.upgrade.situation import Situation, Stage
-from threefold.operations.upgrade.steps import UpgradeStep, dump_steps, postgresql_steps, threefold_steps
+from threefold.protect.registry.known_processes import KnownProcess, lacking
+from threefold.upkeep.upgrade.situation import Situation, Stage
+from threefold.upkeep.upgrade.steps import UpgradeStep, dump_steps, postgresql_steps, threefold_steps
 
 
 def facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> dict[str, Any]:

@@ -7,26 +7,22 @@ from dataclasses import asdict
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components
 from threefold.cli.shared.words import facts_table
 from threefold.cli.verify.options import VerifyOptions
-from threefold.engine.recover.plan.log import OpenLog, open_quorum_log
-from threefold.engine.recover.verification.findings import (
-    costs_recovery,
-    problem_record,
-    store_of,
-)
-from threefold.engine.recover.verification.verify import VerifyReport, verify_stored
-from threefold.engine.recover.verification.verify_files import verify_set
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, sentence, size
-from threefold.operations.integrity.evidence import of_verification
-from threefold.operations.integrity.review import record_failed_run, review
+from threefold.recover.plan.log import OpenLog, open_quorum_log
+from threefold.recover.verification.findings import costs_recovery, problem_record, store_of
+from threefold.recover.verification.verify import VerifyReport, verify_stored
+from threefold.recover.verification.verify_files import verify_set
+from threefold.settings.components import Components
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.page_damage import describe
+from threefold.upkeep.lost_data.evidence import of_verification
+from threefold.upkeep.lost_data.review import record_failed_run, review
 
 
 async def verify(given: VerifyOptions) -> None:

@@ -1,7 +1,7 @@
 """Protects master keys in memory from core dumps, and from other processes of the same user (debuggers, /proc/PID/mem).
 
-It is called before a process reads a key (bootstrap/keys.py) or creates one (setup/create.py). It does not protect
-against root or against swapping (docs/explanation/security.md).
+It is called before a process reads a key (settings/master_keys.py) or creates one (host/init/create.py). It does not
+protect against root or against swapping (docs/explanation/security.md).
 """
 
 from __future__ import annotations

@@ -49,7 +49,8 @@ class DocumentFormat:
     """How the JSON documents of one purpose are encrypted and stored.
 
     ``compressed`` selects Zstandard. With ``marked``, the JSON ends with a line break, which says that its writer
-    registers (upgrade/registration.py). Earlier builds reject a beacon with a further field, but accept white space.
+    registers (protect/registry/registration.py). Earlier builds reject a beacon with a further field, but accept white
+    space.
     """
 
     purpose: str

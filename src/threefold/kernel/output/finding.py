@@ -73,7 +73,7 @@ def gravest_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
 
 
 class Phrase:
-    """The words by which engine/health/causes.py recognises the cause of a finding, in regular expressions.
+    """The words by which health/rules/causes.py recognises the cause of a finding, in regular expressions.
 
     Beacons and fault logs keep a finding's text, and other releases read them. So these words must not change.
     """

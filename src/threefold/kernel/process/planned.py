@@ -53,7 +53,7 @@ def handed_over(folder: Path) -> list[str]:
 
 
 def is_stop_planned(system: str, clock: Clock) -> bool:
-    """Decide whether systemd stops this process for a restart or a reboot (service/units.py).
+    """Decide whether systemd stops this process for a restart or a reboot (host/systemd/units.py).
 
     The units of earlier releases create no mark, but take turns for a restart.
     """

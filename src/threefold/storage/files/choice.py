@@ -104,7 +104,7 @@ class Recovery:
     without waiting for the stores.
     """
 
-    server: str  # the id of the recovered server (engine/production/origin.py)
+    server: str  # the id of the recovered server (protect/production/origin.py)
     timeline: int
     made_at: datetime
     moment: Moment

@@ -15,8 +15,8 @@ An entry that is damaged on two stores can never settle, because objects are nev
 *blocked* and settles nothing more, and the leader starts the next epoch immediately (docs/explanation/quorum-log.md).
 
 A slow or unavailable store does not delay commits: the other two settle. The queue for each store is limited in bytes.
-Settled objects beyond that limit are dropped from the queue and counted as missing; protect/fill.py copies them from
-the other stores when the store is back. dispatcher.py decides when each store gets what.
+Settled objects beyond that limit are dropped from the queue and counted as missing; protect/leader/fill.py copies them
+from the other stores when the store is back. dispatcher.py decides when each store gets what.
 
 Segments are written in order: the next one starts when the current one is on two stores. Bundles of small entries
 (bundles.py, short_bundles.py) use the same queues. They hold only settled entries, and nothing waits for them.

@@ -74,7 +74,7 @@ class SendQueue:
     failures: int = 0  # failed requests since the last success
     pauses: int = 0  # how many of these failures started a pause
     retry_at: float = 0.0
-    missing: int = 0  # objects that the store lacks and that left the queue; protect/fill.py copies them
+    missing: int = 0  # objects that the store lacks and that left the queue; protect/leader/fill.py copies them
     dropped_bytes: int = 0  # the size of the missing objects that left the queue because it was full
     reason: str = ""  # the last error, for messages
 

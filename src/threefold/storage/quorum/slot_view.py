@@ -59,7 +59,7 @@ class Scope:
       stopped. A later slot in which no store has an entry is then known to be unsettled, even if few stores answer.
     - ``primary_resends`` says whether the primary will send its WAL again from the end of the log. If so, the log may
       end at a slot that is damaged on all stores that had it. A candidate sets this. If its primary then turns out to
-      lack that WAL, a new part of the log begins, with a new snapshot (protect/continuity.py).
+      lack that WAL, a new part of the log begins, with a new snapshot (protect/leader/continuity.py).
     - ``keeps`` lets a reader save memory. Its walk verifies each entry all the same, and caches nothing.
     """
 

@@ -11,7 +11,7 @@ from typing import Final
 _MARK_OR_INTENT: Final = re.compile(r"(^|/)prune/\d{8}T[^/]+$")
 # Old versions of files become unneeded only by a new manifest, which has a claim and packs of its own.
 _FILES_MANIFEST: Final = re.compile(r"(^|/)files/((claims|manifests)/[^/]+/|packs/[^/]+/m)[^/]+$")
-_REPACKED: Final = re.compile(r"(^|/)(packs/[^/]+-r|snapshots/[^/]+\.\d{4}-[0-9a-f]{8})$")  # upkeep/repack.py
+_REPACKED: Final = re.compile(r"(^|/)(packs/[^/]+-r|snapshots/[^/]+\.\d{4}-[0-9a-f]{8})$")  # upkeep/prune/repack.py
 
 
 def usable_reserve(key: str, reserve_bytes: int) -> int:

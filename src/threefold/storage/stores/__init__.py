@@ -27,6 +27,6 @@ objects in which processes report their state. reserve.py keeps room for a prune
 
 probe.py tests whether a store may vote, and lock_proof.py whether its retention locks hold. keeping_probe.py tests
 whether it keeps deleted objects (keeping.py), and keeping_rules.py judges a bucket's answers. After an attack,
-operations/upkeep/hidden uses versions.py and object_version.py to bring back the objects that a versioned bucket hides.
+recover/attack/unhide uses versions.py and object_version.py to bring back the objects that a versioned bucket hides.
 past.py uses them, and sftp/kept.py, to show a store as it was at an earlier time.
 """

@@ -10,7 +10,8 @@ objects of a probe. A manifest is locked only after the check that no prune affe
 because it may have to be withdrawn until then.
 
 If a store refuses only the lock, the object is created without one. Having the copy is more important than locking it,
-and a missing segment would delay commits. The renewal (upkeep/renew.py) and `threefold check` report unlocked copies.
+and a missing segment would delay commits. The renewal (upkeep/prune/renew.py) and `threefold check` report unlocked
+copies.
 """
 
 from __future__ import annotations

@@ -26,8 +26,8 @@ later. So filling and scrub treat marked packs like all others. They ignore obje
 object that was deleted on one store is not copied back from another. If it is copied back because they read the delete
 intents too early, the next prune marks it again.
 
-A pin uses the same order as a snapshot (upkeep/pinning.py). It also has a *barrier* under this prefix: an object that
-earlier builds take for an unreadable delete intent. Their prune knows no pins, and then refuses to run.
+A pin uses the same order as a snapshot (upkeep/prune/pinning.py). It also has a *barrier* under this prefix: an object
+that earlier builds take for an unreadable delete intent. Their prune knows no pins, and then refuses to run.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Checks the packs on which a new snapshot would build, with two small reads of each copy.
 
 Ransomware encrypts a whole file, its beginning or its end. So the reads are at both ends of the chunks that would be
-reused, where an intact pack has a known mark. The daily spot check (upkeep/spot_check.py) also looks between them.
+reused, where an intact pack has a known mark. The daily spot check (upkeep/scrub/spot_check.py) also looks between
+them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Revisions: further manifests of a snapshot, for the same chunks in other packs. Pure.
 
 A manifest contains the location of every chunk, and is never overwritten. So when a repack moves chunks
-(upkeep/repack.py), it writes another manifest: with the same summary, files and chunk names, new locations, and a new
-id.
+(upkeep/prune/repack.py), it writes another manifest: with the same summary, files and chunk names, new locations, and a
+new id.
 
     snapshots/20261130T023000Z-9f86d081                   the original
     snapshots/20261130T023000Z-9f86d081.0001-60303ae2     its first revision
@@ -12,7 +12,7 @@ digits, so that two simultaneous repacks write two different objects.
 
 Each revision is a complete manifest, valid as long as its packs exist. A program version without support for revisions
 can use it like any other snapshot. Prune deletes an earlier revision on each store before it deletes a pack that only
-this revision uses (upkeep/reachability.py).
+this revision uses (upkeep/prune/reachability.py).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ These are configuration files outside the data directory, command-line settings,
 requirements for the PostgreSQL installation (extensions, locales, sort orders). They are stored as JSON, in an optional
 field of the manifest's body. Missing fields have their default values, unknown fields are ignored.
 
-The leader also stores a record as a document after each reload or restart (protect/settings_recorder.py).
+The leader also stores a record as a document after each reload or restart (protect/leader/settings_recorder.py).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Lets the third copies of objects finish after their writer has gone on, within a limit of memory.
 
-A copy that does not fit is left to the leader, which fills the stores regularly (engine/protect/fill.py).
+A copy that does not fit is left to the leader, which fills the stores regularly (protect/leader/fill.py).
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.assembly.settings.sections import CrmSettings, load_crm
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold.settings.sections.sections import CrmSettings, load_crm
 from threefold_crm.commands.crm.options import (
     LinksOptions,
 )

@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from threefold.assembly.settings.sections import CrmSettings, load_crm
 from threefold.cli.shared.common import execute
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.settings.sections.sections import CrmSettings, load_crm
 from threefold_crm.commands.crm.mail_deferral import deferring
 from threefold_crm.commands.crm.options import (
     MailInOptions,

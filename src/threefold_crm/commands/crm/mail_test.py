@@ -8,11 +8,11 @@ from contextlib import closing
 
 from rich.markup import escape
 
-from threefold.assembly.settings.sections import load_crm
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.words import plural
 from threefold.kernel.protocols.mail_login import GUIDE, with_hint
+from threefold.settings.sections.sections import load_crm
 from threefold_crm.commands.crm.options import MailTestOptions
 from threefold_crm.mail_in.imap import Folder, Mailbox
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession

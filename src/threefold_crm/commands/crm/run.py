@@ -10,19 +10,19 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from threefold.assembly import telemetry
-from threefold.assembly.bootstrap import components, keys
-from threefold.assembly.bootstrap.web import certificate_of
-from threefold.assembly.settings.sections import CrmSettings, load, load_crm
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
+from threefold.health.monitor.endpoint import serve_metrics
+from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.parsing.time_text import read_moment, read_time_of_day
+from threefold.kernel.process import log_format
 from threefold.kernel.report import log_event
-from threefold.operations.monitoring.endpoint import serve_metrics
-from threefold.service.notify import notify_ready
+from threefold.settings import components, master_keys
+from threefold.settings.sections.sections import CrmSettings, load, load_crm
+from threefold.settings.web_listener import certificate_of
 from threefold.ui.web.server import check_address, run_public
 from threefold_crm.commands.crm.options import (
     InviteOptions,
@@ -71,7 +71,7 @@ def serve(given: ServeOptions) -> None:
                 await ledger.save_fetched()
 
     prepared = execute(prepare(), output, logs=True, ready=False)
-    telemetry.configure(quiet=output.quiet)
+    log_format.configure(quiet=output.quiet)
     return_large_blocks()  # uploaded files use large blocks
     app = crm.application(settings, protection, sites, ledger=ledger, read_only=given.read_only, prepared=prepared)
 
@@ -98,9 +98,9 @@ def _protection(config: Path, output: Output) -> tuple[dict[str, str], DeferralS
     settings = load(config)
     sites = site_names_by_address(settings) if settings.system.site != settings.recovery.site else {}
     try:
-        keys.keyring_from(settings)
+        master_keys.keyring_from(settings)
     except ThreefoldError as error:
-        if not {keys.PASSPHRASE, keys.SHARE_FILES} & os.environ.keys():
+        if not {master_keys.PASSPHRASE, master_keys.SHARE_FILES} & os.environ.keys():
             output.warn(f"no requests can be kept while the database is unavailable: {error.message}")
             return sites, None
     return sites, DeferralStores(partial(components.open_parts, settings, verb="crm"))

@@ -12,11 +12,11 @@ import psycopg
 from threefold.cli.shared.output import Output
 from threefold.cli.up import foreground
 from threefold.cli.up.own_primary import OwnPrimary
-from threefold.setup.home import Home
-from threefold.supervisor.flow import bring_up
-from threefold.supervisor.shutdown import kill_databases
-from threefold.supervisor.stack import Stack
-from threefold.supervisor.up_lock import hold_up_lock
+from threefold.host.up.flow import bring_up
+from threefold.host.up.shutdown import kill_databases
+from threefold.host.up.stack import Stack
+from threefold.host.up.up_lock import hold_up_lock
+from threefold.settings.home import Home
 from threefold_crm.demo.disaster import RECOVERED
 
 _MISTAKE: Final = "UPDATE crm.accounts SET city = 'Springfield', version = version + 1"

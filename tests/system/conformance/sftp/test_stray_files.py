@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.sftp_servers import can_mount
-from threefold.engine.health.cause_words import plain
+from threefold.health.checks.store_files import obstacle_finding
+from threefold.health.checks.store_room import room_finding
+from threefold.health.rules.cause_words import plain
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.reserve import ask_room
 from threefold.storage.stores.sftp.address import sftp_address
 from threefold.storage.stores.store import ABSENT, CreateResult, Full, Obstructed, Unknown, list_keys
-from threefold.workflows.checks.store_files import obstacle_finding
-from threefold.workflows.checks.store_room import room_finding
 
 EPOCH = "log/00000001"
 FIRST, NEXT = f"{EPOCH}/000000000001", f"{EPOCH}/000000000002"

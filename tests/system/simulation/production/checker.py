@@ -21,7 +21,7 @@ from collections import Counter
 from tests.system.simulation.production.log import Found
 from tests.system.simulation.production.machine import Disk, Machine, Wal
 from tests.system.simulation.production.stores import KEYRING
-from threefold.engine.production.succession import Cause, succession_from
+from threefold.protect.production.succession import Cause, succession_from
 from threefold.storage.quorum.documents import open_document
 
 FIRST_TITLE = "first server"

@@ -13,18 +13,18 @@ from tests.system.simulation.production.checker import Checker
 from tests.system.simulation.production.log import Found, Log
 from tests.system.simulation.production.machine import SYSTEM, Link, Machine
 from tests.system.simulation.production.stores import KEYRING, LONGEST_DELAY_S
-from threefold.engine.health.active_site import ActiveSite
-from threefold.engine.health.beacon import PERIOD_S, LeaderStatus, read_leader, write_leader
-from threefold.engine.health.commit_wait import CommitReport
-from threefold.engine.production.judgement import Judgement
-from threefold.engine.production.standing import Role
-from threefold.engine.protect.election import Contender
-from threefold.engine.protect.election_poll import Outcome, wait_for_leadership
-from threefold.engine.protect.production_gate import NotProduction, ProductionGate
-from threefold.engine.protect.run import _TAKEOVER_TIMEOUTS, _WAITING_TAKEOVER_TIMEOUTS
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.protect.leader.election import Contender
+from threefold.protect.leader.election_poll import Outcome, wait_for_leadership
+from threefold.protect.leader.production_gate import NotProduction, ProductionGate
+from threefold.protect.leader.run import _TAKEOVER_TIMEOUTS, _WAITING_TAKEOVER_TIMEOUTS
+from threefold.protect.primary.active_site import ActiveSite
+from threefold.protect.primary.commit_wait import CommitReport
+from threefold.protect.production.judgement import Judgement
+from threefold.protect.production.standing import Role
+from threefold.protect.reports.leader_beacon import PERIOD_S, LeaderStatus, read_leader, write_leader
 from threefold.storage.quorum.object_keys import epoch_key
 
 _RETRY_S = 2.0

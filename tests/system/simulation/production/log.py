@@ -6,10 +6,10 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from tests.system.simulation.production.machine import SYSTEM, Disk, Wal
-from threefold.engine.production.origin import FIRST_SERVER
-from threefold.engine.production.standing import LogHead
-from threefold.engine.protect.production_gate import ComparedLog
 from threefold.kernel.errors import Fenced
+from threefold.protect.leader.production_gate import ComparedLog
+from threefold.protect.production.origin import FIRST_SERVER
+from threefold.protect.production.standing import LogHead
 
 
 @dataclass(frozen=True)

@@ -12,14 +12,14 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.system.simulation.production.stores import Line
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.production import judgement
-from threefold.engine.production.origin import Origin, server_of
-from threefold.engine.protect import election_poll, production_gate
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import Identity, ReplicationLink
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.leader import election_poll, production_gate
+from threefold.protect.primary.active_site import PrimaryAddress
+from threefold.protect.production import judgement
+from threefold.protect.production.origin import Origin, server_of
 
 SYSTEM = 7
 SLOT = "threefold"

@@ -18,12 +18,12 @@ from tests.system.simulation.production.log import Log
 from tests.system.simulation.production.machine import Disk, Machine
 from tests.system.simulation.production.standbys import ask_files_agent, ask_guard
 from tests.system.simulation.production.stores import KEYRING, Line, Stores
-from threefold.engine.health.beacon import read_leader, sequence
-from threefold.engine.production.judgement import judge_primary
-from threefold.engine.production.origin import Origin
-from threefold.engine.recover.point.origin_reading import read_chain
 from threefold.kernel.errors import Unavailable
-from threefold.workflows.production import choose_as_production
+from threefold.protect.leader.production_choice import choose_as_production
+from threefold.protect.production.judgement import judge_primary
+from threefold.protect.production.origin import Origin
+from threefold.protect.reports.leader_beacon import read_leader, sequence
+from threefold.recover.point.origin_reading import read_chain
 
 
 class Sites:

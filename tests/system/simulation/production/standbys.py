@@ -10,15 +10,15 @@ from tests.system.simulation.production.checker import Checker
 from tests.system.simulation.production.log import Log
 from tests.system.simulation.production.machine import SLOT, Link, Machine
 from tests.system.simulation.production.stores import KEYRING
-from threefold.engine.files.storing import primary_link
-from threefold.engine.guard.records import knowledge_of
-from threefold.engine.health.active_site import ActiveSite
-from threefold.engine.health.beacon import find_leader, read_leader
-from threefold.engine.production import stored_chain
-from threefold.engine.production.server_marks import ServerMarks, identify_server
-from threefold.engine.production.stored_chain import StoredChain
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.protect.files.storing import primary_link
+from threefold.protect.guard.records import knowledge_of
+from threefold.protect.primary.active_site import ActiveSite
+from threefold.protect.production import stored_chain
+from threefold.protect.production.server_marks import ServerMarks, identify_server
+from threefold.protect.production.stored_chain import StoredChain
+from threefold.protect.reports.leader_beacon import find_leader, read_leader
 
 
 async def ask_guard(machine: Machine, log: Log, checker: Checker, clock: Clock) -> bool:

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from tests.support.storage.memory import MemoryStore
-from threefold.engine.health import beacon
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
+from threefold.protect.reports import leader_beacon
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.store import Unknown
 
@@ -122,11 +122,11 @@ class _DistantStore:
 
 def skip_beacon_encryption(patches: pytest.MonkeyPatch) -> None:
     """Store each beacon as its place in a list, because decoding it for each poll is slow."""
-    written: list[beacon.LeaderStatus] = []
+    written: list[leader_beacon.LeaderStatus] = []
 
-    def encode(status: beacon.LeaderStatus, *_: object) -> bytes:
+    def encode(status: leader_beacon.LeaderStatus, *_: object) -> bytes:
         written.append(status)
         return b"%d" % len(written)
 
-    patches.setattr(beacon, "encode", encode)
-    patches.setattr(beacon, "decode", lambda body, _: written[int(body) - 1])
+    patches.setattr(leader_beacon, "encode", encode)
+    patches.setattr(leader_beacon, "decode", lambda body, _: written[int(body) - 1])

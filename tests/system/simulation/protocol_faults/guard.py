@@ -7,10 +7,10 @@ from typing import Any
 from unittest.mock import patch
 
 from tests.system.simulation.protocol_faults.patching import patched
-from threefold.engine.guard import policy
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.guard.policy import Policy, Reading
-from threefold.engine.guard.watch import Guard
+from threefold.protect.guard import policy
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.guard.policy import Policy, Reading
+from threefold.protect.guard.watch import Guard
 
 
 def ignores_the_fence() -> Any:

@@ -8,12 +8,12 @@ from unittest.mock import AsyncMock, patch
 
 from tests.system.simulation.production import sites
 from tests.system.simulation.protocol_faults.patching import patched
-from threefold.engine.files.storing import primary_link
-from threefold.engine.guard.knowledge import Knowledge
-from threefold.engine.production import standing, stored_chain
-from threefold.engine.production.standing import Role, Standing
-from threefold.engine.production.succession import completed, next_choice
-from threefold.engine.protect.production_gate import ProductionGate
+from threefold.protect.files.storing import primary_link
+from threefold.protect.guard.knowledge import Knowledge
+from threefold.protect.leader.production_gate import ProductionGate
+from threefold.protect.production import standing, stored_chain
+from threefold.protect.production.standing import Role, Standing
+from threefold.protect.production.succession import completed, next_choice
 
 
 def leads_for_a_replaced_server() -> Any:

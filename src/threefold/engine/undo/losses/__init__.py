@@ -1,6 +1,0 @@
-"""Counts the commits of a part of the log that the next primary lacks.
-
-health/loss.py defines such a loss, and operations/monitoring/loss_watch.py asks for its count. Start with count.py. It
-uses fork.py to find where the next part of the log leaves this one, and tally.py to count the transactions after that
-position.
-"""

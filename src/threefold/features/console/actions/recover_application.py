@@ -1,0 +1,197 @@
+"""The action for a disaster: it recovers the successor of a lost primary, with its files.
+
+It deletes nothing. The folder of an interrupted recovery stays, and the same action continues there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.production_folder import choose_folder, folder_warnings
+from threefold.features.console.history_choice import HistoryField
+from threefold.features.console.jobs.record import Job, command_text
+from threefold.features.console.planned_recovery import (
+    plan_recovery,
+    read_target,
+    refusal_facts,
+    target_text,
+    target_words,
+)
+from threefold.features.console.visit import Visit
+from threefold.features.crm_plugin import runs_crm
+from threefold.features.failover.switch_host import why_no_primary_here
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.network.loopback import is_loopback
+from threefold.postgres.binaries import account
+from threefold.recover.before.first_questions import protected_server
+from threefold.recover.before.takeover_checks import refuse_during_switch
+from threefold.recover.files.file_sets import FilesRequest, only_files_remain
+from threefold.recover.folder.marker import has_marker, read_marker
+from threefold.recover.folder.temporary_copy import TemporaryCopy
+from threefold.recover.machine.addresses import check_addresses
+from threefold.recover.machine.clusters import cluster_on
+from threefold.recover.machine.first_checks import check_first, was_used
+from threefold.recover.plan.targets import Latest, Target
+from threefold.recover.point.kept_history import has_history
+from threefold.recover.point.protected_server import FRESH
+from threefold.settings.components import Components, journal_of
+from threefold.settings.sections.sections import Settings, Site
+
+_NAME = "recover-application"
+_TITLE = "Recover the application"
+_SHUTDOWN_S = 10.0
+_INSTEAD = "for an earlier state, recover a copy or undo the change; to replace this server, stop it first"
+
+_LATER = (
+    "say that the application can start as soon as the database, the keys and the small sets are there; "
+    "the large sets then follow, newest files first"
+)
+
+
+async def _prepare(visit: Visit, fields: Fields) -> Preview:
+    settings, asked = visit.system.settings, {"asks_folder": False, "into": fields.get("into", "")}
+    history = HistoryField(fields.get("history", ""))
+    try:
+        if obstacle := why_no_primary_here():
+            raise Refused(obstacle, hint="use `docker compose run --rm recover`, or a console outside a container")
+        target = read_target(fields.get("to", ""), fields.get("zone", ""), visit.console.clock.now())
+        async with visit.system.parts() as parts:
+            planned, active = await asyncio.gather(plan_recovery(parts, target, history), _active_site(parts))
+            site = active if is_loopback(active.listen) else settings.sites()[1]
+            asked["asks_folder"] = True
+            asked["into"] = str(into := choose_folder(visit, site, fields.get("into", ""), _NAME))
+            if not (files_only := only_files_remain(into, target) and has_history(into, history.number)):
+                _refuse_empty_cluster(site)
+                await _refuse_working_primary(parts)
+                await refuse_during_switch(parts, into)
+                await asyncio.to_thread(_check_place, into, site)
+            if not has_marker(into):
+                planned.check_room(into)
+    except ThreefoldError as error:
+        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error) | asked | history.facts)
+    (host, port), to = _address(site), target_text(target)
+    arguments = [
+        "recover",
+        f"--to={to}",
+        f"--into={into}",
+        "--start",
+        f"--port={port}",
+        "--production",
+        "--only-if-lost",
+        *history.arguments,
+    ]
+    may_follow = any(not each.is_bucket for each in settings.files)
+    later = may_follow and fields.get("files") == "later"
+    start = f"start it on `{site.listen}` for production, with its subscriptions, scheduled jobs and archiving"
+    warm = "this system has a standby; if that still runs, a fail-over is faster"
+    return Preview(
+        _TITLE,
+        _TITLE,
+        [*arguments, *["--files-later"] * later, *[f"--set=listen_addresses={host}"] * (host != "127.0.0.1")],
+        happens=[
+            *([f"keep the database in `{into}`, which is recovered"] if files_only else [*planned.steps(into), start]),
+            *_files_steps(settings, into),
+            *[_LATER] * later,
+            "tell you what starts PostgreSQL after a reboot, or the command that sets this up",
+        ],
+        takes=planned.takes,
+        loses=_loses(settings, target, history.number, may_lack_work=planned.may_lack_work),
+        warnings=[
+            *planned.warnings,
+            *[warm] * (settings.recovery.standby == "warm"),
+            *folder_warnings(settings, site, into),
+        ],
+        needs_name=True,
+        agreed=history.chosen,
+        fields={"to": to, "into": str(into), "files": "later" * later},
+        facts={
+            **asked,
+            **history.facts,
+            "address": site.listen,
+            "moved": site != active,
+            "to": to,
+            "may_follow": may_follow,
+            "files": "later" * later,
+            "crm": command_text(["crm", "serve"], str(visit.system.config.absolute())) if runs_crm(settings) else "",
+        },
+    )
+
+
+async def _active_site(parts: Components) -> Site:
+    switched = [each.target for each in (await journal_of(parts).read()).all if each.took_over]
+    sites = parts.settings.sites()
+    return next((each for each in sites if [each.name] == switched[-1:]), sites[0])
+
+
+def _address(site: Site) -> tuple[str, str]:
+    host, _, port = site.listen.rpartition(":")
+    return host.strip("[]"), port
+
+
+def _refuse_empty_cluster(site: Site) -> None:
+    """On a new machine, the package's cluster answers at the address of the lost database."""
+    if (cluster := cluster_on(port := _address(site)[1])) and cluster.is_empty:
+        hint = f"stop it and keep it from starting at boot, which deletes nothing: `{cluster.retire_command}`"
+        raise Refused(f"{cluster} has port {port}", hint=hint)
+
+
+async def _refuse_working_primary(parts: Components) -> None:
+    server = protected_server(parts)
+    address, report = await asyncio.gather(server.answering(), server.last_report())
+    if address:
+        raise Refused(f"the database still answers at {address}", hint=_INSTEAD)
+    if report and report.streaming and abs(parts.clock.now() - report.at) <= FRESH:
+        hint = f"if both have just failed, reload this page in {FRESH.seconds} s; {_INSTEAD}"
+        raise Refused("Threefold was receiving the changes of the database some seconds ago", hint=hint)
+
+
+def _check_place(into: Path, site: Site) -> None:
+    """The command's checks, with hints that name settings instead of options."""
+    host, port = _address(site)
+    try:
+        check_first(into, None)
+    except Refused as error:
+        hint = "nothing is overwritten: start the database there if it is intact, or else name another folder"
+        raise Refused(error.message, hint=hint) from None
+    try:
+        check_addresses({"port": port, "listen_addresses": host}, account())
+    except BadInput as error:
+        hint = f"free `{site.listen}`, or name another address in the settings"
+        if cluster := cluster_on(port):
+            hint += f". To stop {cluster}, and keep it from starting at boot: `{cluster.retire_command}`"
+        raise BadInput(error.message, hint=hint) from None
+
+
+def _files_steps(settings: Settings, into: Path) -> list[str]:
+    beside = FilesRequest(into).folder
+    return [
+        f"restore the files of {each.name} into `{beside / each.name}`"
+        if each.is_bucket
+        else f"restore the files of {each.name} into `{settings.path(Path(each.path)).absolute()}`, or into "
+        f"`{beside / each.name}` if that path has other files"
+        for each in settings.files
+    ]
+
+
+def _loses(settings: Settings, target: Target, history: int | None, *, may_lack_work: bool) -> str:
+    if history:
+        return f"The application continues with only the changes of history {history}, up to {target_words(target)}."
+    if not isinstance(target, Latest):
+        return f"The application continues without the changes after {target_words(target)}."
+    if may_lack_work:
+        return "Any work that was saved while the stores were not reached: see the warning. Nothing is overwritten."
+    if settings.system.durability == "async":
+        return "The last changes before the disaster, because saves did not wait for the stores."
+    return "No change that was saved while the system was protected. Nothing is overwritten."
+
+
+def _stop_unfinished(job: Job) -> None:
+    """The server outlives a killed command. It is stopped, so that the recovery can continue, unless it is in use."""
+    into = Path(job.facts["into"])
+    if read_marker(into).is_unfinished and not was_used(into):
+        TemporaryCopy(into.parent, into.name, shutdown_s=_SHUTDOWN_S, data=into).end_processes()
+
+
+ACTIONS = [Action(_NAME, "/points", _prepare, clean_up=_stop_unfinished, group="switch")]

@@ -1,0 +1,122 @@
+"""Decides which actions the overview offers in a state, and which of them leads. No I/O.
+
+The state and its reasons come from the judgement of health. An offer only opens a page or a preview, which checks again
+whether the action is possible.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.health.status import site_words
+from threefold.health.status.system_status import ProtectionStatus, Sites
+from threefold.storage.quorum.constants import QUORUM
+
+_RECEIVING: Final = frozenset({"streaming", "waiting-for-stores", "spooling"})
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """A button. ``path`` is below the overview. ``why`` is the sentence that goes with it when it leads."""
+
+    label: str
+    path: str
+    why: str = ""
+
+    @property
+    def needs_operator(self) -> bool:
+        return self.path.startswith("/actions/")
+
+
+@dataclass(frozen=True, slots=True)
+class Offers:
+    """The actions that the console suggests in a system's current state.
+
+    ``lead`` is None if no action of the console helps in this state.
+    """
+
+    lead: Offer | None
+    others: tuple[Offer, ...] = ()
+
+
+GO_ON: Final = Offer(
+    "Let work go on unprotected",
+    "/actions/go-on",
+    "If the repair takes long, users can save without the stores. A loss of the site would then lose that work.",
+)
+RECOVER: Final = Offer(
+    "Recover the application",
+    "/actions/recover-application",
+    "The database does not answer. If its server is lost, bring the database and the files back from the stores.",
+)
+FAIL_OVER: Final = Offer(
+    "Fail over", "/actions/failover", "The database does not work. The standby at the other site can take over."
+)
+SWITCH: Final = Offer("Follow the switch", "/sites")
+STORES: Final = Offer("See the stores", "/stores")
+SNAPSHOT: Final = Offer("Take a snapshot", "/actions/snapshot")
+DRILL: Final = Offer("Run a drill", "/actions/drill")
+COPY: Final = Offer("Recover a copy", "/points")
+_OF_HINT: Final = {"threefold store status": STORES, "threefold snapshot": SNAPSHOT}
+
+
+def offers_for(status: ProtectionStatus, *, guard_allowed: bool) -> Offers:
+    """Choose the actions. ``guard_allowed``: the settings let the guard confirm commits."""
+    if not status.stores:  # nothing was measured
+        return Offers(None)
+    readable, lost = sum(each.answers for each in status.stores) >= QUORUM, seems_lost(status)
+    under_way = status.sites.active is not None and status.sites.active.under_way
+    can_fail_over = readable and not under_way and ready_standby(status.sites) is not None
+    can_recover = readable and not under_way and (lost or not _answers(status))
+    can_go_on = guard_allowed and bool(status.assessment.way_out) and not under_way and not lost
+    switch, remedy = status.sites.switches.newest, _remedy(status)
+    by_urgency = (  # each offer, whether it is possible, and whether the state calls for it
+        (FAIL_OVER, can_fail_over, lost),
+        (RECOVER, can_recover, lost and (switch is None or switch.concluded)),
+        (GO_ON, can_go_on, status.assessment.nobody_can_save),
+        (SWITCH, switch is not None and not switch.concluded, True),
+        (STORES, not readable or remedy is STORES, True),
+        (SNAPSHOT, readable and not lost and remedy is SNAPSHOT, True),
+        (DRILL, readable and not lost, status.assessment.holds and _needs_drill(status)),
+        (COPY, readable, not status.assessment.reasons),
+    )
+    lead = next((offer for offer, possible, fits in by_urgency if possible and fits), None)
+    others = [offer for offer, possible, _ in by_urgency if possible and offer is not lead]
+    others.sort(key=lambda offer: offer is FAIL_OVER)  # a planned switch is the rarest
+    if lead is STORES and lost:
+        lead = replace(STORES, why="The database does not answer. To recover it here, two stores must answer.")
+    return Offers(lead, tuple(others))
+
+
+def seems_lost(status: ProtectionStatus) -> bool:
+    """Whether the other site has given the primary up, or neither this console nor the DRaaS server reaches it."""
+    if any(agent.give_up for agent in site_words.reporting(status.sites).values()):
+        return True
+    return status.commits is not None and not _answers(status) and not receives_changes(status)
+
+
+def receives_changes(status: ProtectionStatus) -> bool:
+    """Whether the DRaaS server runs, and is connected to the primary."""
+    seen = status.leader_seen
+    return seen is not None and seen.lives and seen.state in _RECEIVING
+
+
+def ready_standby(sites: Sites) -> AgentStatus | None:
+    """The current report of a standby that can take over."""
+    others = [each for name, each in site_words.reporting(sites).items() if sites.active and name != sites.active.site]
+    return next((each for each in others if each.role == "standby" and each.copy_ready), None)
+
+
+def _answers(status: ProtectionStatus) -> bool:
+    return status.commits is not None and status.commits.problems is not None
+
+
+def _remedy(status: ProtectionStatus) -> Offer | None:
+    """The console's form of the first hint that has one."""
+    return next((_OF_HINT[each.remedy] for each in status.assessment.reasons if each.remedy in _OF_HINT), None)
+
+
+def _needs_drill(status: ProtectionStatus) -> bool:
+    return status.drills is not None and (status.drills.history.passed is None or bool(status.drill_faults))

@@ -1,0 +1,85 @@
+"""The data at risk, the last snapshot, the time to recover and the last drill, as the console's pages show them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+from threefold.health.monitor.stored_facts import Snapshots
+from threefold.health.status import wording
+from threefold.health.status.recovery_outlook import basis, long_log, outlook_by_leader
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.wording import Tone
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.words import duration
+from threefold.recover.estimate.words import about
+
+
+@dataclass(frozen=True, slots=True)
+class Fact:
+    """One key figure on the overview page.
+
+    ``value`` is a few words, ``note`` a message, and ``at`` the moment that the value is about.
+    """
+
+    value: str
+    tone: Tone
+    note: str = ""
+    at: datetime | None = None
+
+
+UNKNOWN: Final = Fact("unknown", Tone.UNKNOWN)
+
+
+def rpo(status: ProtectionStatus) -> Fact:
+    if status.assessment.goes_on:
+        return Fact("new work", Tone.BAD, wording.rpo_text(status))
+    whole = status.assessment.protected and not status.applications
+    text = wording.rpo_text(status) if whole else wording.database_rpo_text(status)
+    if text == wording.UNKNOWN_RPO:
+        return Fact("unknown", Tone.UNKNOWN, "it cannot be measured in this state")
+    value, _, note = text.replace("; ", ": ").partition(": ")
+    value = "0 s" if value == "0" else value
+    if whole or not (status.files or status.applications or status.leaves_out_files):
+        return Fact(value, Tone.GOOD if whole else Tone.WARNING, note)
+    files = [f"files {each.wanted.name}: {wording.files_rpo_text(each)}" for each in status.files]
+    lost = ["its files would be lost"] if status.applications else [wording.LEFT_OUT_RPO] * status.leaves_out_files
+    return Fact(f"database: {value}", Tone.WARNING, "; ".join(filter(None, [note, *files, *lost])))
+
+
+def last_snapshot(snapshots: Snapshots | ThreefoldError | None, status: ProtectionStatus) -> Fact:
+    if not isinstance(snapshots, Snapshots):
+        return Fact("unknown", Tone.UNKNOWN, snapshots.message) if snapshots else UNKNOWN
+    if not snapshots.times:
+        return Fact("none", Tone.WARNING, "no recovery is possible without one")
+    at = datetime.fromtimestamp(max(snapshots.times), UTC)
+    return Fact(_ago(at, status.at), Tone.GOOD, at=at)
+
+
+def recovery_time(
+    snapshots: Snapshots | ThreefoldError | None, status: ProtectionStatus, max_replay_s: float | None
+) -> Fact:
+    """Estimate a recovery from the stores. The note has the sizes and the rates."""
+    if not isinstance(snapshots, Snapshots):
+        return UNKNOWN
+    if (outlook := outlook_by_leader(status, snapshots.summaries, max_replay_s)) is None:
+        return Fact("unknown", Tone.UNKNOWN, "an estimate needs a snapshot and a report of the DRaaS server")
+    note = " ".join(filter(None, [long_log(outlook), "From the stores:", *basis(outlook)])).removesuffix(".")
+    return Fact(about(outlook.seconds.total), Tone.WARNING if outlook.log_too_long else Tone.GOOD, note)
+
+
+def last_drill(status: ProtectionStatus) -> Fact:
+    if (drills := status.drills) is None:
+        return UNKNOWN
+    passed = drills.history.passed
+    if drills.faults:
+        return Fact("failed" if drills.history.failed else "overdue", Tone.WARNING, drills.faults[0].text)
+    if passed is None:
+        return Fact("none", Tone.UNKNOWN, "no drill has passed yet")
+    return Fact(_ago(passed.began, status.at), Tone.GOOD, str(wording.drill_lines(drills)[0]))
+
+
+def _ago(at: datetime, now: datetime) -> str:
+    minutes = (now - at).total_seconds() // 60
+    return f"{duration(60 * minutes)} ago" if minutes > 0 else "just now"

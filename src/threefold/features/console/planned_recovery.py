@@ -1,0 +1,215 @@
+"""What a recovery to a typed moment would restore, how long it would take, and why it cannot start."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta, tzinfo
+from pathlib import Path
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+from threefold.features.console.history_choice import HistoryField
+from threefold.features.cost.measurements import last_recovery
+from threefold.features.drill.reports.stored import StoredReports
+from threefold.features.undo.moments import parse_moment
+from threefold.health.rules.judged_sets import wanted_sets
+from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.kernel.output.words import duration, size
+from threefold.kernel.parsing.time_text import clean, iso
+from threefold.kernel.parsing.zones import check_not_repeated
+from threefold.protect.reports.files_beacon import find_agent
+from threefold.recover.before.first_questions import points_of_all_parts
+from threefold.recover.before.periods import NOT_KEPT, nearest_recoverable, neighbours, period_at, periods_of
+from threefold.recover.before.recovery_points import RecoveryPoints
+from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, Sizes, estimate
+from threefold.recover.estimate.outlook import StoredFiles, stored_files
+from threefold.recover.estimate.words import about, rates_sentences
+from threefold.recover.folder.destination import Destination, existing_parent
+from threefold.recover.plan.log_part import part_for
+from threefold.recover.plan.replay_plan import Plan, choose
+from threefold.recover.plan.single_moments import pinned_snapshot, time_target, with_exact_time
+from threefold.recover.plan.targets import Immediate, Latest, Pinned, Target, Time, parse_target
+from threefold.recover.point.after_upgrade import programs_for
+from threefold.recover.wal.feed import room_needed
+from threefold.settings.components import Components
+from threefold.storage.traffic.request_counts import Recovered
+from threefold.storage.traffic.traffic_recorder import read_record
+
+_DETAILS_TIMEOUT_S: Final = 3.0
+
+
+class NotRecoverable(BadInput):
+    def __init__(self, at: datetime, reason: str, nearest: datetime | None, around: Sequence[datetime] = ()) -> None:
+        hint = f"the nearest recoverable moment is {iso(nearest)}" if nearest else "`threefold list` shows the cause"
+        self.around = list(map(time_target, around))
+        if around:
+            hint = f"the nearest recoverable moments are {' and '.join(self.around)}"
+        super().__init__(f"the moment {iso(at)} cannot be recovered: {reason}", hint=hint)
+        self.nearest = nearest
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedRecovery:
+    """What a recovery would do and need, for its preview in the console.
+
+    ``files_bytes`` is the present size of the sets, or None if it is unknown. ``may_lack_work`` says that the recovery
+    is to the newest state, and work may have gone on unprotected after it.
+    """
+
+    plan: Plan
+    files_bytes: int | None
+    takes: str
+    warnings: list[str]
+    may_lack_work: bool = False
+
+    @property
+    def bytes_needed(self) -> int:
+        return _database_bytes(self.plan) + (self.files_bytes or 0)
+
+    def steps(self, into: Path) -> list[str]:
+        snapshot, history = self.plan.snapshot, self.plan.history
+        changes = f"changes of history {history.number}" if history else "changes"
+        return [
+            f"restore the snapshot of {iso(snapshot.stopped)} into `{into}`. {self._disk(into)}",
+            f"apply the later {changes}, up to {target_words(self.plan.target)}",
+        ]
+
+    def _disk(self, into: Path) -> str:
+        files = ", and room for the files" if self.files_bytes is None else ""
+        return f"The recovery needs about {size(self.bytes_needed)} there{files}; {size(_free_bytes(into))} are free."
+
+    def check_room(self, into: Path) -> None:
+        """Check that the disk of ``into`` has room for the database and the least log that the command needs.
+
+        Raises BadInput.
+        """
+        try:
+            Destination(into, {}).check_room({into: self.plan.snapshot.size + room_needed(self.plan)})
+        except BadInput as error:
+            raise BadInput(error.message, hint="free disk space, or remove a copy") from None
+
+
+def read_target(text: str, zone_name: str, now: datetime) -> Target:
+    """What `recover --to` takes, and also a time in the viewer's zone or relative to now. Raises BadInput."""
+    if clean(text).lower() in {"", "now"}:
+        return Latest()
+    with suppress(BadInput):
+        return parse_target(text)
+    zone = _zone(zone_name)
+    at = parse_moment(text, now, zone)
+    if at != parse_moment(text, now, UTC):  # the text has no zone of its own
+        check_not_repeated(at.astimezone(zone))
+    return Time(at.replace(microsecond=0))
+
+
+def target_text(target: Target) -> str:
+    return iso(target.at) if isinstance(target, Time) else str(target)
+
+
+def target_words(target: Target) -> str:
+    if isinstance(target, Time):
+        return iso(target.at)
+    return "the last one in the stores" if isinstance(target, Latest) else f"`{target}`"
+
+
+async def plan_recovery(parts: Components, target: Target, history: HistoryField) -> PlannedRecovery:
+    """Plan a recovery to ``target`` for its preview, with its duration and its warnings.
+
+    Raises NotRecoverable, and the errors of the command's first step.
+    """
+    all_parts, files, (rates, last) = await asyncio.gather(
+        points_of_all_parts(parts), _stored_files(parts), _measured(parts)
+    )
+    catalogue, snapshot = all_parts[-1].catalogue, None
+    if isinstance(target, Pinned):
+        snapshot = pinned_snapshot(catalogue.summaries, catalogue.records, target).id
+        own_parts, target = all_parts, Immediate()
+    else:
+        target = with_exact_time(catalogue.summaries, target)
+        own_parts = await history.narrow(parts, all_parts, target)
+        target = history.reachable(target)
+    points = _points_for(own_parts, target, snapshot)
+    assert points.extent is not None  # noqa: S101 - `_points_for` raises otherwise
+    plan = replace(choose(points.catalogue.summaries, points.extent, target, snapshot=snapshot), history=history.chosen)
+    if why := points.unusable(plan.snapshot):
+        raise NotFound(f"the snapshot for this moment is not usable: {why}", hint="`threefold verify` shows the damage")
+    newest_major = max(points.catalogue.summaries, key=lambda each: each.part).major
+    await asyncio.to_thread(programs_for, plan.snapshot, newest_major, parts.binaries)
+    is_latest, damage = isinstance(target, Latest), "the snapshot has damaged pages" * bool(plan.snapshot.damaged_pages)
+    warnings = list(filter(None, [points.doubt * is_latest, *points.extent.notes, damage]))
+    takes = _takes(Sizes(plan.snapshot.size, plan.wal_bytes, files.count, files.size_bytes), rates, last)
+    files_bytes = None if files.unknown else files.size_bytes
+    return PlannedRecovery(plan, files_bytes, takes, warnings, is_latest and bool(points.doubt or points.declared))
+
+
+def refusal_facts(error: ThreefoldError) -> dict[str, Any]:
+    if isinstance(error, NotRecoverable) and error.around:
+        return {"neighbours": error.around}
+    return {"nearest": iso(error.nearest) if isinstance(error, NotRecoverable) and error.nearest else ""}
+
+
+def _points_for(all_parts: list[RecoveryPoints], target: Target, snapshot: str | None) -> RecoveryPoints:
+    newest = all_parts[-1]
+    if isinstance(target, Time):
+        periods = periods_of(all_parts)
+        period = period_at(periods, target.at)
+        if period.reason == NOT_KEPT and len(around := neighbours(periods, target.at)) > 1:
+            raise NotRecoverable(target.at, period.reason, None, around)
+        if period.points is None:
+            raise NotRecoverable(target.at, period.reason, _whole(nearest_recoverable(periods, target.at), target.at))
+        return period.points
+    if newest.extent is None:
+        raise NotFound("the stores have nothing to recover yet", hint="start `threefold protect` or `threefold up`")
+    part = part_for(newest.catalogue.summaries, newest.extent, target, snapshot=snapshot)
+    return next(each for each in all_parts if each.extent and each.extent.part == part)
+
+
+def _whole(nearest: datetime | None, wanted: datetime) -> datetime | None:
+    """Rounds to a whole second inside the period, because pages show no fractions."""
+    if nearest is None or not nearest.microsecond:
+        return nearest
+    return nearest.replace(microsecond=0) + timedelta(seconds=nearest > wanted)
+
+
+def _takes(sizes: Sizes, rates: Rates, last: Recovered | None) -> str:
+    """Give the estimate of the overview, for this moment's sizes, and the time of the last real recovery."""
+    sentences = [f"{about(estimate(sizes, rates).total).capitalize()}.", *rates_sentences(rates, sizes)]
+    if last:
+        at = iso(datetime.fromisoformat(last.at))
+        sentences.append(f"For comparison, the recovery of {at} took {duration(last.seconds)}.")
+    return " ".join(sentences)
+
+
+async def _measured(parts: Components) -> tuple[Rates, Recovered | None]:
+    """Read the rates of the drills and the last recovery, as far as the stores answer in time."""
+    rates, last = DEFAULT_RATES, None
+    with suppress(TimeoutError, ThreefoldError):
+        async with asyncio.timeout(_DETAILS_TIMEOUT_S):
+            rates = (await StoredReports(parts.stores, parts.keyring, parts.clock).history()).rates
+            last = last_recovery([await read_record(parts.stores, "recover", parts.keyring)])
+    return rates, last
+
+
+async def _stored_files(parts: Components) -> StoredFiles:
+    sets = wanted_sets(parts.settings)
+    standbys = {each.standby for each in sets}
+    return stored_files(sets, {name: await find_agent(parts.stores, parts.keyring, name) for name in standbys})
+
+
+def _database_bytes(plan: Plan) -> int:
+    return plan.snapshot.size + plan.wal_bytes + plan.snapshot.segment_size
+
+
+def _free_bytes(folder: Path) -> int:
+    return shutil.disk_usage(existing_parent(folder)).free
+
+
+def _zone(name: str) -> tzinfo:
+    try:
+        return ZoneInfo(name) if name else UTC
+    except (KeyError, ValueError, OSError):
+        raise BadInput(f"unknown time zone: {name!r}", hint="write the time with its offset, such as +01:00") from None

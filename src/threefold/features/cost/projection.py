@@ -1,0 +1,94 @@
+"""Converts the measured traffic into that of another set-up, by the rules of storage/terms.py. Pure.
+
+A store keeps its measured requests wherever its role stays the same. Only the others are predicted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from threefold.features.cost.measurements import DAY_S, YEAR_S, Flow, Measurements, Setup
+from threefold.features.cost.write_rates import entry_rate, lagging_store, log_write_rate
+from threefold.storage.terms import SPARSE_BEACON_S, first_to_spare, is_frugal
+from threefold.storage.traffic.request_counts import ALERTS, BEACONS, BUNDLES, LOG, WARM
+
+# The requests of an idle warm standby to each store, per second (`python -m bench.idle --keys`).
+# They include those of the leader, which the agent keeps awake.
+_STANDBY_S: Final = Flow(put=1.0, get=0.9, list=0.06)
+_SPARED_STANDBY_S: Final = Flow(put=0.09, get=1.3, list=0.02)  # `python -m bench.bill --cases warm --keys`
+_LAGGING_SHARE: Final = 0.5  # a store that got less of the entries has lagged
+
+
+def traffic_under(measured: Measurements, planned: Setup, store: str) -> dict[str, Flow]:
+    """Return a year's traffic of ``store`` by purpose, if the system had the set-up ``planned``."""
+    flows, actual = dict(_store_traffic(measured, store)), measured.setup or planned
+    lags = store == lagging_under(measured, planned)
+    if planned.max_lag_s != actual.max_lag_s or lags != (store == lagging_under(measured, actual)):
+        flows |= _log_traffic(measured, flows, _entries_s(measured, planned, actual), lags=lags)
+    if BEACONS in flows and _has_few_beacons(planned, store) and not _has_few_beacons(actual, store):
+        flows[BEACONS] = replace(flows[BEACONS], put=min(flows[BEACONS].put, YEAR_S / SPARSE_BEACON_S))
+    if not planned.is_warm:
+        flows.pop(WARM, None)
+    elif WARM not in flows or _is_spared(planned, store) != _is_spared(actual, store):
+        second = _SPARED_STANDBY_S if _is_spared(planned, store) else _STANDBY_S
+        flows[WARM] = second.plus(Flow(bytes_in=measured.growth.wal_day / DAY_S / 3)).times(YEAR_S)
+    return flows
+
+
+def lagging_under(measured: Measurements, planned: Setup) -> str:
+    """Return the store that gets bundles, or "": as measured with the present stores, and otherwise as predicted."""
+    actual = measured.setup or planned
+    becomes_sync = planned.max_lag_s is None and actual.max_lag_s is not None  # rare entries do not show who would lag
+    if planned.terms != actual.terms or becomes_sync:
+        return lagging_store(planned.terms, {})
+    entries = {store: _store_traffic(measured, store).get(LOG, Flow()).put for store in planned.terms}
+    fewest = min(entries, key=entries.__getitem__)
+    has_lagged = planned.terms[fewest].charges and entries[fewest] < _LAGGING_SHARE * max(entries.values())
+    return fewest if has_lagged else ""
+
+
+def _entries_s(measured: Measurements, planned: Setup, actual: Setup) -> float:
+    """Return the log's entries a second under the planned durability."""
+    entries_s = measured.entries / YEAR_S
+    if planned.max_lag_s == actual.max_lag_s:
+        return entries_s
+    commits_s = max(entries_s, measured.commits_s or 0.0)
+    predicted = entry_rate(commits_s, measured.growth.wal_day / DAY_S, planned.max_lag_s)
+    return predicted if planned.max_lag_s is None else min(predicted, entries_s)
+
+
+def _log_traffic(measured: Measurements, flows: Mapping[str, Flow], entries_s: float, *, lags: bool) -> dict[str, Flow]:
+    """Predict the writes of the log to one store, and the reads with which the watcher of mass changes follows them."""
+    single = 0.0 if lags else entries_s * YEAR_S
+    bundles = log_write_rate(entries_s, lags=lags) * YEAR_S - single
+    found = {
+        LOG: replace(flows.get(LOG, Flow()), put=single),
+        BUNDLES: replace(flows.get(BUNDLES, Flow()), put=bundles),
+    }
+    if ALERTS in flows and measured.entries:
+        reads = max(each.get(ALERTS, Flow()).get for each in measured.flows.values())
+        found[ALERTS] = replace(flows[ALERTS], get=max(reads - measured.entries, 0.0) + single)
+    return found
+
+
+def _is_spared(setup: Setup, store: str) -> bool:
+    return store == first_to_spare(setup.terms, setup.terms)
+
+
+def _has_few_beacons(setup: Setup, store: str) -> bool:
+    if setup.is_warm:
+        return _is_spared(setup, store)
+    return is_frugal(setup.terms, is_async=setup.max_lag_s is not None)
+
+
+def _store_traffic(measured: Measurements, store: str) -> Mapping[str, Flow]:
+    """The traffic of ``store`` by purpose; if it was not measured, the average of the other stores."""
+    if store in measured.flows:
+        return measured.flows[store]
+    found: dict[str, Flow] = {}
+    for purposes in measured.flows.values():
+        for purpose, flow in purposes.items():
+            found[purpose] = found.get(purpose, Flow()).plus(flow.times(1 / len(measured.flows)))
+    return found

@@ -1,0 +1,76 @@
+"""The one interface through which the included CRM joins Threefold. No other module names the CRM's package.
+
+The package may be absent, as in the image without the CRM. The settings still accept [crm] then, so that the protection
+and a recovery work with the same file. The package is found by its name and not by an entry point, because reading the
+metadata of all distributions would delay every command.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from importlib.util import find_spec
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, Final, Protocol, cast
+
+from threefold.kernel.errors import BadInput
+
+if TYPE_CHECKING:  # the help loads this module, and must stay fast
+    from collections.abc import Mapping
+    from contextlib import AbstractAsyncContextManager
+
+    from threefold.features.drill.sandbox import Sandbox
+    from threefold.features.drill.setup import CrmPart
+    from threefold.features.plan.crm_source import CrmSource
+    from threefold.features.undo.rules import ApplicationRules
+    from threefold.features.undo.session import Session
+    from threefold.protect.applications.known_applications import Preset
+    from threefold.settings.components import Components
+    from threefold.settings.sections.sections import Settings
+
+_PACKAGE: Final = "threefold_crm"
+INSTALL_HINT: Final = "use an installation with the CRM: `pip install .`, or the image that is built without CRM=no"
+
+
+class CrmPlugin(Protocol):
+    """What Threefold asks of the CRM."""
+
+    def verbs(self) -> Mapping[str, str]:
+        """Return the verbs that the CRM adds to the command, each with the name of the module that has its options."""
+
+    def drill_checks(self, parts: Components, dsn: str, sandbox: Sandbox, timeout_s: float) -> CrmPart:
+        """Build the checks that a drill runs on its copy of the CRM's database, which ``dsn`` names in production."""
+
+    def open_plan_source(
+        self, parts: Components, dsn: str, password: str | None
+    ) -> AbstractAsyncContextManager[CrmSource]:
+        """Open the CRM's database for `threefold plan`, which copies the plan from it. It need not answer yet."""
+
+    def desk_preset(self) -> Preset:
+        """Return the queries with which the CRM feeds an emergency desk."""
+
+    def internal_tables(self) -> str:
+        """Return a query for the OIDs of the CRM's tables whose changes `threefold records` does not list."""
+
+    async def undo_rules(self, parts: Components, session: Session) -> ApplicationRules:
+        """Read the rules that `threefold records` must follow in the CRM's database, such as who was erased."""
+
+
+@cache
+def installed_crm() -> CrmPlugin | None:
+    """Return the CRM's side of the interface, or None if its package is not installed."""
+    found = find_spec(_PACKAGE)
+    is_installed = found is not None and found.origin is not None  # a folder that is left behind has no origin
+    return cast("CrmPlugin", resolve_name(f"{_PACKAGE}.plugin:PLUGIN")) if is_installed else None
+
+
+def required_crm(purpose: str, alternative: str = "") -> CrmPlugin:
+    """Return the CRM's side of the interface, or raise BadInput, which says that ``purpose`` needs it."""
+    if (crm := installed_crm()) is None:
+        hint = f"{alternative}, or {INSTALL_HINT}" if alternative else INSTALL_HINT
+        raise BadInput(f"{purpose} needs the included CRM, which is not installed", hint=hint)
+    return crm
+
+
+def runs_crm(settings: Settings) -> bool:
+    """Return whether the settings ask for the included CRM, and this installation can run it."""
+    return settings.crm is not None and installed_crm() is not None

@@ -1,0 +1,115 @@
+"""Checks at the site that its emergency desk is up to date, and at the desk that the site and the mail work."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from threefold.features.desk.desk_wiring import connected_desk, notice_test
+from threefold.health.checks.context import Context
+from threefold.health.checks.receivers import lasting_failure
+from threefold.kernel import local_files
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import moment
+from threefold.kernel.protocols.desk_protocol import DeskState, from_record
+from threefold.settings.sections.sections import Settings
+
+_AWAY: Final = "desk-away"
+_FEED: Final = "desk-feed"
+_SILENT: Final = "site-silent"
+KINDS: Final = (_AWAY, _FEED, _SILENT)
+MAIL: Final = "desk-mail"
+_RETRY_S: Final = 600.0  # a restart of the desk, or one failed feed, needs no alert
+_OUTDATED: Final = "a notice would miss new customers, and could reach some who have left or opted out"
+
+
+async def check_desk(context: Context) -> list[Finding]:
+    """Return the findings of a desk or of its site, and none for any other system."""
+    settings = context.present_settings
+    if settings.desk.here:
+        url = settings.crm.public_url if settings.crm else ""
+        return list(_at_desk(_own_state(settings), url, context.parts.clock.now()))
+    if settings.desk.url is None:
+        return []
+    client = connected_desk(settings)
+    try:
+        state = await client.state()
+    except ThreefoldError as error:
+        return [_away(error.message, error.hint), Finding(_FEED, Severity.UNKNOWN, "")]
+    return list(_at_site(state, settings, context))
+
+
+async def check_mail(context: Context) -> list[Finding]:
+    """Return a finding if a desk could not send a notice. It sends none for years, so nothing else would show that."""
+    if not context.settings.desk.here:
+        return []
+    test = notice_test(context.settings)
+    reason = await lasting_failure(test, context) if test else "no mail server is set"
+    if not reason:
+        return [Finding(MAIL, Severity.OK, "the mail server accepts the desk's notices", subject="desk")]
+    remedy = "check the mail server, or correct [crm.mail] in the settings and restart the desk"
+    cause = f"the desk cannot send e-mail ({reason})"
+    return [Finding(MAIL, Severity.WARNING, cause, remedy, "customers would get no notice", "desk")]
+
+
+def _at_site(state: DeskState, settings: Settings, context: Context) -> Iterator[Finding]:
+    leader = context.own_status()
+    is_refused = leader is not None and leader.epoch < state.epoch
+    if is_refused or state.system not in {"", settings.system.name}:
+        yield _away(f"the desk serves another site ({state.system})", f"threefold desk connect {settings.desk.url}")
+    elif state.failure:
+        reason, _, hint = state.failure.partition("; hint: ")
+        cause = f"the last feed of the emergency desk failed ({reason})"
+        remedy = hint or "threefold desk feed"
+        yield Finding(_FEED, Severity.WARNING, cause, remedy, _OUTDATED, "desk", min_delay_s=_RETRY_S)
+    else:
+        yield _age_of_feed(state, "`threefold desk feed` feeds it, or says why it cannot")
+
+
+def _at_desk(state: DeskState, url: str, now: datetime) -> Iterator[Finding]:
+    if not state.system:
+        remedy = f"run at the site: threefold desk connect {url}"
+        yield Finding(_FEED, Severity.NOTE, "no site has reported to this desk yet", remedy, subject="desk")
+        return
+    if state.is_silent:
+        cause = f"the site {state.system} has been silent since {_time(state.heard_at)}"
+        consequence = "its database, its line or Threefold there is down"
+        remedy = f"if customers are affected, open an incident at {url}"
+        since_s = max(now.timestamp() - state.heard_at, 0.0)
+        yield Finding(_SILENT, Severity.WARNING, cause, remedy, consequence, "desk", since_s, at_once=True)
+    else:
+        yield Finding(_SILENT, Severity.OK, f"the site {state.system} reports to the desk", subject="desk")
+    yield _age_of_feed(state, "run at the site: threefold desk feed")
+
+
+def _age_of_feed(state: DeskState, remedy: str) -> Finding:
+    if not state.fed_at:
+        return Finding(_FEED, Severity.NOTE, "the emergency desk waits for a feed", remedy, subject="desk")
+    cause = f"the emergency desk was last fed at {_time(state.fed_at)}"
+    if state.has_old_feed:
+        return Finding(_FEED, Severity.WARNING, cause, remedy, _OUTDATED, "desk", min_delay_s=_RETRY_S)
+    return Finding(_FEED, Severity.OK, cause, subject="desk")
+
+
+def _away(cause: str, remedy: str) -> Finding:
+    consequence = "in a disaster, the desk may be unusable or out of date"
+    return Finding(_AWAY, Severity.WARNING, cause, remedy, consequence, "desk", min_delay_s=_RETRY_S)
+
+
+def _own_state(settings: Settings) -> DeskState:
+    """Read the file in which the desk's web server keeps its state. Raises Unavailable."""
+    file = settings.path(Path(local_files.DESK_STATE))
+    try:
+        return from_record(DeskState, json.loads(file.read_bytes()))
+    except FileNotFoundError:
+        return DeskState()
+    except (OSError, ValueError) as error:
+        raise Unavailable(f"cannot read {file}: {error}") from None
+
+
+def _time(seconds: float) -> str:
+    return moment(datetime.fromtimestamp(int(seconds), UTC))

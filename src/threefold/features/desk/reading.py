@@ -1,0 +1,179 @@
+"""Runs the two queries in one read-only transaction, and packs their rows into a feed.
+
+The feed is complete before any of it is sent, so a query that fails halfway changes nothing. Only its compressed form
+stays in memory.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import zlib
+from collections import Counter
+from collections.abc import AsyncIterator
+from datetime import date
+from typing import Any, Final
+
+import psycopg
+from psycopg import pq
+from psycopg.rows import dict_row
+
+from threefold.features.desk import rows
+from threefold.features.desk.queries import SESSION, Queries
+from threefold.features.desk.rows import Record, wrong_query
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.output.words import first_line, size
+from threefold.kernel.protocols.desk_protocol import MAX_FEED_BYTES, MAX_ROWS
+from threefold.postgres import server_errors
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.text_loader import with_text
+
+_Connection = psycopg.AsyncConnection[dict[str, Any]]
+
+_CONNECT_TIMEOUT_S: Final = 10
+_BATCH: Final = 2000
+_EXAMPLES: Final = 5
+# With row_security off, a policy that would hide customers is an error instead.
+_RESTRICTIONS: Final = """
+SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY; SET LOCAL row_security = off; SET LOCAL DateStyle = ISO;
+SET LOCAL statement_timeout = '5min'; SET LOCAL lock_timeout = '10s'; SET LOCAL cursor_tuple_fraction = 1"""
+
+
+class Feed:
+    """The records of one feed as compressed lines of JSON, with the figures and examples for a preview."""
+
+    def __init__(self) -> None:
+        self.counts = dict.fromkeys(
+            ("customers", "without_email", "blocked", "erased", "orders", "without_date", "orders_left_out"), 0
+        )
+        self.cents: Counter[str] = Counter()  # of the orders, by currency
+        self.examples: dict[str, list[Record]] = {"customers": [], "orders": []}
+        self._hash = hashlib.sha256()
+        self._compressor = zlib.compressobj()
+        self._body = bytearray()
+
+    @property
+    def digest(self) -> str:
+        """Return the hash by which the desk recognises a feed that it has already."""
+        return self._hash.hexdigest()
+
+    def body(self) -> bytes:
+        """Return the records as they are sent. Raises BadInput if the desk would refuse their size."""
+        body = bytes(self._body) + self._compressor.copy().flush()
+        if len(body) > MAX_FEED_BYTES:
+            raise BadInput(f"the feed is larger than {size(MAX_FEED_BYTES)}", hint="limit the queries with WHERE")
+        return body
+
+    def add_customer(self, record: Record) -> None:
+        self._add("customers", record)
+        if "erased" in record:
+            self.counts["erased"] += 1
+            return
+        self.counts["customers"] += 1
+        self.counts["without_email"] += "email" not in record
+        self.counts["blocked"] += "blocked" in record
+
+    def add_order(self, record: Record | None) -> None:
+        if record is None:
+            self.counts["orders_left_out"] += 1
+            return
+        self._add("orders", record)
+        self.counts["orders"] += 1
+        self.counts["without_date"] += record["date"] is None
+        self.cents[record["currency"]] += record["cents"]
+
+    def _add(self, query: str, record: Record) -> None:
+        text = json.dumps({"of": query, **record}, ensure_ascii=False, separators=(",", ":"))
+        line = f"{text}\n".encode(errors="replace")
+        self._hash.update(line)
+        self._body += self._compressor.compress(line)
+        if len(self.examples[query]) < _EXAMPLES:
+            self.examples[query].append(record)
+
+
+async def read_feed(dsn: str, queries: Queries, today: date) -> Feed:
+    """Run the queries on the primary of ``dsn``. Raises BadInput for a wrong query, and Unavailable."""
+    feed = Feed()
+    async with await _connect(dsn, queries.database) as connection:
+        async for row in _rows_of(connection, "customers", queries.customers):
+            feed.add_customer(rows.customer_of(row))
+        if queries.orders:
+            async for row in _rows_of(connection, "orders", queries.orders):
+                feed.add_order(rows.order_of(row, today))
+        await connection.rollback()
+    if not feed.counts["customers"] + feed.counts["erased"]:
+        hint = "an empty feed is not sent; check `database` and `customers` in [desk]"
+        raise wrong_query("customers", f"returns no row in the database {queries.database}", hint)
+    return feed
+
+
+async def check_query(dsn: str, database: str, name: str, query: str) -> None:
+    """Check a query's syntax and columns before the role gets the rights for it. Raises BadInput, Unavailable."""
+    async with await _connect(dsn, database) as connection:
+        try:
+            _statement(connection, name, query)
+        except psycopg.errors.InsufficientPrivilege:  # the role may not even look into the schema
+            return
+        except psycopg.Error as error:
+            raise _failure(name, error) from None
+
+
+async def _connect(dsn: str, database: str) -> _Connection:
+    """Open a session and begin its read-only transaction."""
+    primary = await primary_dsn(dsn, timeout_s=_CONNECT_TIMEOUT_S)
+    timeout = str(_CONNECT_TIMEOUT_S)
+    conninfo = checked_conninfo(primary, dbname=database, application_name=SESSION, connect_timeout=timeout)
+    try:
+        connection = with_text(await _Connection.connect(conninfo, row_factory=dict_row))
+        await connection.execute(_RESTRICTIONS)
+        if connection.info.parameter_status("server_encoding") != "SQL_ASCII":  # that one converts nothing
+            await connection.execute("SET LOCAL client_encoding = UTF8")
+    except psycopg.Error as error:
+        raise server_errors.of_connection(error) from None
+    return connection
+
+
+async def _rows_of(connection: _Connection, name: str, query: str) -> AsyncIterator[dict[str, Any]]:
+    """Yield the rows of a query by their ids, so that the same rows give the same digest."""
+    previous, count = None, 0
+    try:
+        statement = _statement(connection, name, query)
+        # The cursor of psycopg cannot send a query with other letters than ASCII's to a database in SQL_ASCII.
+        await connection.execute(f"DECLARE {name} NO SCROLL CURSOR FOR {statement}".encode(), binary=True)
+        while batch := await (await connection.execute(f"FETCH {_BATCH} FROM {name}", prepare=False)).fetchall():
+            count += len(batch)
+            if count > MAX_ROWS:
+                raise wrong_query(name, f"returns more than {MAX_ROWS:,} rows", "limit it with WHERE")
+            for row in batch:
+                rows.check_id(name, row["id"], previous)
+                previous = row["id"]
+                yield row
+    except psycopg.Error as error:
+        raise _failure(name, error) from None
+
+
+def _statement(connection: _Connection, name: str, query: str) -> str:
+    """Check the columns of a query, and return the statement that converts and sorts its rows."""
+    source = f"(\n{query.strip().rstrip('; ')}\n) q"
+    # The server only parses this, so the role needs no right to the tables yet. It accepts only one statement.
+    parsed = connection.pgconn.prepare(b"", f"SELECT * FROM {source}".encode())  # noqa: S608
+    if parsed.status != pq.ExecStatus.COMMAND_OK:
+        raise psycopg.errors.error_from_result(parsed)
+    described = connection.pgconn.describe_prepared(b"")
+    columns = [(described.fname(number) or b"").decode(errors="replace") for number in range(described.nfields)]
+    rows.check_columns(name, columns)
+    converted = ", ".join(f"q.{each}::{rows.COLUMNS[name][each]} AS {each}" for each in columns)
+    return f'SELECT {converted} FROM {source} ORDER BY q.id::text COLLATE "C"'  # noqa: S608 - the user's own query
+
+
+def _failure(name: str, error: psycopg.Error) -> ThreefoldError:
+    reason = error.diag.message_primary or first_line(error)
+    if isinstance(error, psycopg.OperationalError):
+        return Unavailable(f"the query `{name}` was interrupted: {reason}", hint="try again")
+    hint = error.diag.message_hint or "it must be one SELECT that only reads: docs/reference/desk.md"
+    if "row-level security" in reason:
+        hint = "query a view of the table's owner, or give Threefold's role BYPASSRLS"
+    elif isinstance(error, psycopg.errors.InsufficientPrivilege):
+        hint = "add --admin postgres to `threefold desk feed` or `connect`: Threefold may then read these columns"
+    return wrong_query(name, f"fails: {reason}", hint)

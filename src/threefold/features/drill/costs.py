@@ -1,0 +1,120 @@
+"""What a drill will need in time, disk and money, and what it has cost. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.features.cost.prices import Prices, Provider, guess_note
+from threefold.features.drill.result import Cost, Estimate, StoreUse, Timing
+from threefold.kernel.output.words import size
+from threefold.recover.estimate.words import about, rates_sentences
+from threefold.storage.stores.health import StoreOperation
+from threefold.storage.stores.traffic import Traffic
+
+_GB: Final = 10**9
+_MILLION: Final = 10**6
+_START_S: Final = 10.0  # for the start of the application
+_CHECKS_S: Final = 5.0
+_ASSUMED_BYTES_S: Final = 50e6  # for the checks
+_READS_AT_ONCE: Final = 4
+_BYTES_PER_READ: Final = 2**20
+_WATCH_READS_S: Final = 22  # disaster.py
+_MARGIN_BYTES: Final = 128 * 2**20
+_BLOCK_BYTES: Final = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class Tariff:
+    """The prices from which a drill's cost is computed. ``providers`` gives the provider of each store name."""
+
+    prices: Prices
+    providers: Mapping[str, Provider]
+
+    @property
+    def basis(self) -> str:
+        table = f"the table of {self.prices.dated}" + (f" ({self.prices.note})" if self.prices.note else "")
+        source = f"The prices are those of {table}, without taxes, free tiers and this machine."
+        return f"{source} {guess_note(self.providers)}".rstrip()
+
+
+@dataclass(frozen=True, slots=True)
+class FileLoad:
+    """The sets of files. ``paths``: files, folders and links. ``stored_bytes``: of all their versions in a store.
+
+    ``files`` and ``file_bytes`` count the regular files as a recovery does: with the holes of sparse ones.
+    """
+
+    paths: int = 0
+    size_bytes: int = 0
+    stored_bytes: int = 0
+    files: int = 0
+    file_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """The amounts of data that a drill has to read, for its estimate.
+
+    ``stored_bytes`` is the size of the snapshot's chunks in a store. ``read_bytes_s`` is the throughput of one
+    connection, or 0 if it was not measured.
+    """
+
+    database_bytes: int
+    stored_bytes: int
+    wal_bytes: int
+    segment_bytes: int
+    read_bytes_s: float = 0.0
+    files: FileLoad = FileLoad()
+
+
+def estimate(work: Workload, timing: Timing, tariff: Tariff, free_bytes: int) -> Estimate:
+    files = work.files
+    download = work.stored_bytes + work.wal_bytes + files.stored_bytes
+    further = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
+    of_files = [f"The files have {size(files.size_bytes)}, without the holes of sparse files."] if files.paths else []
+    recovery_s, rates = timing.estimated.total, " ".join(rates_sentences(timing.rates, timing.sizes))
+    speed = work.read_bytes_s * _READS_AT_ONCE
+    if speed and download / speed > recovery_s and not timing.rates.snapshot_bytes.drill_at:
+        recovery_s, rates = download / speed, f"The stores' measured {size(speed)}/s limit it."
+    seconds = recovery_s + _START_S + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
+    reads = download / _BYTES_PER_READ + seconds * _WATCH_READS_S
+    money = max(download / _GB * each.egress + reads / _MILLION * each.get for each in tariff.providers.values())
+    return Estimate(
+        seconds=round(seconds, 1),
+        # The log takes room twice: as WAL, and as the rows that it adds.
+        disk_bytes=work.database_bytes + 2 * work.wal_bytes + 3 * work.segment_bytes + further,
+        free_bytes=free_bytes,
+        download_bytes=download,
+        money=money,
+        currency=tariff.prices.currency,
+        basis=(
+            f"The newest snapshot has {size(work.database_bytes)}, and {size(work.wal_bytes)} of log follow it.",
+            f"The recovery takes {about(recovery_s)}. {rates}",
+            f"The checks are assumed to read the data twice at {size(_ASSUMED_BYTES_S)}/s.",
+            f"The cost is that of reading everything from the most expensive store. {tariff.basis}",
+            *of_files,
+        ),
+    )
+
+
+def cost_of(traffic: Iterable[Traffic], tariff: Tariff, disk_bytes: int | None) -> Cost:
+    counted = list(traffic)
+    stores = tuple(
+        _use(name, provider, [each for each in counted if each.store == name])
+        for name, provider in tariff.providers.items()
+    )
+    return Cost(stores, sum(each.money for each in stores), tariff.prices.currency, disk_bytes, tariff.basis)
+
+
+def _use(name: str, provider: Provider, traffic: list[Traffic]) -> StoreUse:
+    prices = {
+        StoreOperation.READ: provider.get,
+        StoreOperation.LIST: provider.list,
+        StoreOperation.DELETE: provider.delete,
+    }
+    read, written = sum(each.bytes_in for each in traffic), sum(each.bytes_out for each in traffic)
+    money = sum(each.requests * prices.get(each.operation, provider.put) for each in traffic) / _MILLION
+    money += (read * provider.egress + written * provider.ingress) / _GB
+    return StoreUse(name, sum(each.requests for each in traffic), read, written, money)

@@ -1,0 +1,263 @@
+"""Signs a drill's report, adds it to the chain, and keeps it in the local folder and in the stores."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+from threefold.features.drill.reports.chain import fork_warning
+from threefold.features.drill.reports.files import Files, examine
+from threefold.features.drill.reports.folder import read_report, report_folders, write_report
+from threefold.features.drill.reports.schedule import DrillSchedule, Due, History, day_of
+from threefold.features.drill.reports.signing import Signer
+from threefold.features.drill.reports.stored import Listing, StoredReports
+from threefold.features.drill.reports.summary import Summary, in_order, number_of
+from threefold.features.drill.result import DrillResult
+from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
+from threefold.storage.stores.store import ObjectStore
+
+_LISTING_TIMEOUT_S: Final = 10.0
+
+
+@dataclass
+class Inventory:
+    """What is known of the reports. ``summaries``: of the intact ones, by name. ``local``: those in the folder.
+
+    ``listing``: None if the stores did not answer. ``trouble``: why they did not, or why a later request failed.
+    ``names``: of all reports, also damaged ones.
+    """
+
+    summaries: dict[str, Summary] = field(default_factory=dict)
+    local: set[str] = field(default_factory=set)
+    names: set[str] = field(default_factory=set)
+    listing: Listing | None = None
+    trouble: str = ""
+    warnings: list[str] = field(default_factory=list)
+    fetched: list[str] = field(default_factory=list)
+    uploaded: list[str] = field(default_factory=list)
+
+    @property
+    def ordered(self) -> list[Summary]:
+        return in_order(self.summaries.values())
+
+    @property
+    def all_warnings(self) -> list[str]:
+        """Return ``warnings``, and a further one if the list may be incomplete or the chain has forked."""
+        if self.trouble:
+            last = f"{self.trouble}, so the stores may have further reports"
+        else:
+            last = fork_warning(self.ordered) if self.names == self.summaries.keys() else ""
+        return [each for each in dict.fromkeys([*self.warnings, last]) if each]
+
+    def places(self, name: str) -> list[str]:
+        return ["here"] * (name in self.local) + ["stores"] * bool(self.is_stored(name))
+
+    def is_stored(self, name: str) -> bool | None:
+        """Return whether the stores have the report ``name``, or None if that is unknown."""
+        return None if self.listing is None else name in self.listing.reports or name in self.uploaded
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """A new report. ``stored``: whether two stores have it. ``next_due``: a date."""
+
+    folder: Path
+    name: str
+    number: int
+    sha256: str
+    stored: bool
+    next_due: str
+    warnings: tuple[str, ...]
+
+
+class ReportArchive:
+    """The reports of one system. A failure of the stores never raises an error while the folder works."""
+
+    def __init__(
+        self,
+        folder: Path,
+        system: str,
+        schedule: DrillSchedule,
+        *,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+    ) -> None:
+        self.folder = folder
+        self.schedule = schedule
+        self.stored = StoredReports(stores, keyring, clock)
+        self.keys = Signer(keyring, system).known
+        self._system = system
+        self._keyring = keyring
+        self._clock = clock
+
+    async def due(self) -> Due:
+        """Whether a scheduled drill starts now. Also stores the reports that only the folder has."""
+        inventory = await self.inventory()
+        await self.upload(inventory)
+        return self.schedule.due(History.of(inventory.ordered), self._clock.now())
+
+    async def keep(self, result: DrillResult) -> Kept:
+        """Write the report of a drill. Raises BadInput if neither the folder nor the stores accept it."""
+        inventory = await self.inventory()
+        summary, files = self._sign(result, inventory)
+        folder, unwritten = self.folder / summary.name, None
+        try:
+            write_report(folder, files)
+        except BadInput as error:
+            unwritten = error
+        await self.upload(inventory)
+        await self._put(inventory, summary, files)
+        stored = summary.name in inventory.uploaded
+        if unwritten and not stored:
+            raise unwritten
+        if unwritten:
+            inventory.warnings.append(f"{unwritten.message}; the report is in the stores: threefold drill list --fetch")
+        elif stored:
+            await self._complete(inventory, summary)
+        else:
+            inventory.warnings.append(
+                f"the report is only on this machine ({inventory.trouble or 'the stores did not accept it'}); the next "
+                "`threefold drill run` or `threefold drill list --fetch` stores it"
+            )
+        warnings = tuple(dict.fromkeys(inventory.warnings))
+        return Kept(folder, summary.name, summary.number, summary.sha256, stored, summary.next_due, warnings)
+
+    async def inventory(self) -> Inventory:
+        """Read the folder, and the summaries of the other reports from the stores. Changes nothing."""
+        inventory = Inventory()
+        self._read_folder(inventory)
+        async with _noting_failure(inventory), asyncio.timeout(_LISTING_TIMEOUT_S):
+            inventory.listing = await self.stored.listing()
+        await self._read_summaries(inventory)
+        return inventory
+
+    async def upload(self, inventory: Inventory) -> None:
+        """Store the intact reports that only the folder has."""
+        if (listing := inventory.listing) is None:
+            return
+        for name in sorted(inventory.local - (listing.reports & listing.summaries)):
+            await self._put(inventory, inventory.summaries[name], read_report(self.folder / name))
+
+    async def fetch(self, inventory: Inventory) -> None:
+        """Copy the reports that the folder lacks from the stores. It replaces no file. Raises BadInput."""
+        for name in sorted(inventory.listing.reports if inventory.listing else ()):
+            if inventory.trouble or (self.folder / name).exists():
+                continue
+            files = None
+            async with _noting_failure(inventory, name):
+                files, _ = await self.read_stored(name)
+            if files:
+                write_report(self.folder / name, files)
+                inventory.local.add(name)
+                inventory.fetched.append(name)
+
+    async def read(self, name: str) -> tuple[Files, Summary]:
+        """A verified report from the folder, or else from the stores. Raises what `read_stored` raises."""
+        with suppress(BadInput):
+            files = read_report(self.folder / name)
+            found = examine(files, self.keys)
+            if found.summary is not None and found.summary.name == name and not found.problem:
+                return files, found.summary
+        return await self.read_stored(name)
+
+    async def read_stored(self, name: str) -> tuple[Files, Summary]:
+        """A verified report from the stores. Raises Damaged, also if it is absent; Unavailable."""
+        files = await self.stored.files(name)
+        if files is None:
+            raise Damaged("the stores no longer have it")
+        found = examine(files, self.keys)
+        if found.problem or found.summary is None or found.summary.name != name:
+            raise Damaged(found.problem or "it contains another report")
+        return files, found.summary
+
+    def _sign(self, result: DrillResult, inventory: Inventory) -> tuple[Summary, Files]:
+        from threefold.features.drill.reports.writing import write_files  # noqa: PLC0415 - reportlab is slow to import
+
+        earlier = inventory.ordered
+        began = datetime.fromisoformat(result.began_at)
+        passed_at = began if result.outcome == "passed" else History.of(earlier).passed_at
+        next_due = day_of(self.schedule.due_at(passed_at) or began)
+        result = replace(result, scope=replace(result.scope, next_due=next_due))
+        number = 1 + max((number_of(name) or 0 for name in inventory.names), default=0)
+        signer = Signer(self._keyring, self._system, {each.key for each in earlier})
+        return write_files(result, number, earlier, signer, stores_reached=not inventory.trouble)
+
+    async def _complete(self, inventory: Inventory, summary: Summary) -> None:
+        """Find a report that another machine wrote meanwhile, and fetch those that the folder lacks."""
+        inventory.summaries[summary.name] = summary
+        async with _noting_failure(inventory), asyncio.timeout(_LISTING_TIMEOUT_S):
+            inventory.listing = await self.stored.listing()
+        await self._read_summaries(inventory)
+        if warning := fork_warning(inventory.ordered):
+            inventory.warnings.append(warning)
+        try:
+            await self.fetch(inventory)
+        except BadInput as error:
+            inventory.warnings.append(error.message)
+        if inventory.fetched:
+            numbers = ", ".join(str(number_of(name)) for name in inventory.fetched)
+            inventory.warnings.append(f"earlier reports were missing from the folder, and were fetched: {numbers}")
+
+    def _read_folder(self, inventory: Inventory) -> None:
+        try:
+            folders = [each for each in report_folders(self.folder) if number_of(each.name)]
+        except BadInput as error:
+            inventory.warnings.append(error.message)
+            return
+        for folder in folders:
+            try:
+                found = examine(read_report(folder), self.keys)
+            except BadInput as error:
+                inventory.warnings.append(error.message)
+                continue
+            if found.summary:
+                inventory.summaries[found.summary.name] = found.summary
+                inventory.names.add(found.summary.name)
+            if found.summary and found.summary.name == folder.name and not found.problem:
+                inventory.local.add(folder.name)
+            else:
+                problem = found.problem or "it contains another report"
+                inventory.warnings.append(f"{folder}: {problem}; run `threefold drill verify`")
+
+    async def _read_summaries(self, inventory: Inventory) -> None:
+        for name in inventory.listing.names if inventory.listing else ():
+            if name not in inventory.summaries and not inventory.trouble:
+                async with _noting_failure(inventory, name):
+                    inventory.summaries[name] = await self._read_summary(name)
+            inventory.names.add(name)
+
+    async def _read_summary(self, name: str) -> Summary:
+        """The report itself replaces a summary that is damaged, or was never written."""
+        try:
+            summary = await self.stored.summary(name)
+        except Damaged:
+            summary = None
+        return summary or (await self.read_stored(name))[1]
+
+    async def _put(self, inventory: Inventory, summary: Summary, files: Files) -> None:
+        if not inventory.trouble:
+            async with _noting_failure(inventory, summary.name):
+                await self.stored.put(summary, files)
+                inventory.uploaded.append(summary.name)
+
+
+@asynccontextmanager
+async def _noting_failure(inventory: Inventory, name: str = "") -> AsyncIterator[None]:
+    """Damage concerns the report ``name`` only. Any other error ends the use of the stores."""
+    try:
+        yield
+    except TimeoutError:
+        inventory.trouble = "too few stores answer"
+    except ThreefoldError as error:
+        if name and isinstance(error, Damaged):
+            inventory.warnings.append(f"report {name} in the stores: {error.message}")
+        else:
+            inventory.trouble = "too few stores answer" if isinstance(error, Unavailable) else error.message

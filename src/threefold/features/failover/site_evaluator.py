@@ -1,0 +1,167 @@
+"""Evaluates the active site for the agent of another site, and orders a switch where the policy says so."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from typing import Any, Final
+
+from threefold.features.failover.agent_deps import AgentDeps, OnceLog
+from threefold.features.failover.cluster_watch import ClusterWatch
+from threefold.features.failover.detection.diagnosis import Diagnosis
+from threefold.features.failover.detection.diagnosis import DiagnosisKind as VerdictKind
+from threefold.features.failover.detection.monitor import SiteDiagnoser
+from threefold.features.failover.failure_times import failure_times
+from threefold.features.failover.journal_view import JournalView
+from threefold.features.failover.policy import Action, Advice, ClusterSeen, StandbyReadiness, advise
+from threefold.features.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
+from threefold.features.failover.upgrade_hold import UpgradeHold
+from threefold.features.standby.machine_fit import build_obstacle
+from threefold.kernel.errors import ThreefoldError
+from threefold.storage.quorum.declarations import list_declarations
+
+_EVALUATION_INTERVAL_S: Final = 0.2
+_FAILURES: Final = frozenset({VerdictKind.SERVICE_DISRUPTION, VerdictKind.SITE_FAILURE, VerdictKind.SLOW})
+
+
+async def _cluster_for(cluster: ClusterWatch, verdict: Diagnosis) -> ClusterSeen | None:
+    """Return the state of the active site's cluster once ``verdict`` gives the site up, and otherwise None.
+
+    The stored settings are read from the first sign of a failure, so that the answer is there when it is needed.
+    """
+    if verdict.kind in _FAILURES:
+        cluster.prepare()
+    return await cluster.seen(verdict.lasted_s) if verdict.give_up else None
+
+
+class SiteEvaluator:
+    """The agent's loop that keeps the diagnosis, the policy's advice and the system's state current."""
+
+    def __init__(self, deps: AgentDeps, journal: JournalView, hold: UpgradeHold) -> None:
+        """Start with no diagnosis and the advice to do nothing. ``hold`` tells of an announced upgrade."""
+        self._deps = deps
+        self._journal = journal
+        self._hold = hold
+        self._log_once = OnceLog(deps.report)
+        self._failure: dict[str, Any] = {}  # for an order: when the present failure began, and was first diagnosed
+        self.verdict: Diagnosis | None = None
+        self.advice = Advice(Action.NOTHING, "no observation yet")
+        self.state = SystemState.PROTECTED
+
+    async def run(self) -> None:
+        """Diagnose the active site five times a second, and order a switch if the policy advises one.
+
+        Runs until it is cancelled. Each period in which another site is active gets its own `SiteDiagnoser`. While this
+        site is active, nothing is diagnosed.
+        """
+        while True:
+            active = self._journal.active
+            if active is None or active.site == self._deps.place.site:
+                self.verdict = None
+                self._advise()
+                await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
+                continue
+            deps = self._deps
+            cluster = ClusterWatch(deps.hosts_of(active), deps.stores, deps.keyring, deps.clock)
+            async with (
+                SiteDiagnoser(deps.watch, watched=active.site, timeouts=deps.timeouts) as judge,
+                aclosing(cluster),
+            ):
+                while self._journal.active is None or self._journal.active.site == active.site:
+                    position = self._deps.standby_manager.position
+                    if position is not None and position.received is not None and position.streaming:
+                        judge.stream(position.received)
+                    self.verdict = judge.verdict()
+                    seen = await _cluster_for(cluster, self.verdict)
+                    self._advise(await self._hold_for(self.verdict), seen)
+                    if self.advice.action is Action.ORDER:
+                        await self._order(self.verdict)
+                    await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
+
+    async def _hold_for(self, verdict: Diagnosis) -> str:
+        """Return why the agent must not react to this diagnosis, or "" if it may.
+
+        The reason is an upgrade or, with the automatic policy, a switch that needs consent. The stores are asked only
+        if the agent would react.
+        """
+        asked = self.advice.action is Action.ASK and self._deps.policy != "automatic"
+        if asked or not verdict.give_up:
+            return ""
+        if self._deps.policy != "automatic":
+            return await self._hold.reason()
+        upgrade, limit = await asyncio.gather(self._hold.reason(), self._needs_consent())
+        return upgrade or limit
+
+    async def _needs_consent(self) -> str:
+        """Return why a switch needs an operator's consent to a loss of commits, or "" if it needs none.
+
+        The stores are asked whether the wait of commits has a limit (``max_wait``), because the settings of another
+        host may have one. The old primary could then go on confirming commits while its successor does.
+        """
+        declared = await list_declarations(self._deps.stores, self._deps.keyring)
+        if not (declared := await declared.completed()).complete:
+            return "too few stores answer to know whether the wait has a limit"
+        if declared.limited:
+            return "the wait has a limit, so a switch needs `threefold failover --accept-loss`"
+        return ""
+
+    def _advise(self, hold: str = "", cluster: ClusterSeen | None = None) -> None:
+        """Apply the policy to the current diagnosis, store its advice, and update the system's state.
+
+        A new request to the operator is logged as an error. ``hold`` and ``cluster`` are passed on to `advise`.
+        """
+        verdict = self.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)
+        self._failure = failure_times(self._failure, verdict, self._deps.clock.now())
+        before = self.advice
+        self.advice = advise(
+            policy=self._deps.policy,
+            site=self._deps.place.site,
+            switches=self._journal.switches,
+            active=self._journal.active,
+            verdict=verdict,
+            copy=self._readiness(verdict),
+            hold=hold,
+            cluster=cluster,
+        )
+        if self.advice.action is Action.ASK and before.action is not Action.ASK:
+            self._deps.report(self.advice.sentence, level="error")
+        self._update_state(verdict)
+
+    def _readiness(self, verdict: Diagnosis) -> StandbyReadiness:
+        """Return whether the standby could take over. Production is not fenced for one that would not be promoted."""
+        copy = self._deps.standby_manager.copy
+        if verdict.give_up and copy.ready and (obstacle := build_obstacle(self._deps.hands.data_dir)):
+            return StandbyReadiness(ready=False, why=obstacle)
+        return copy
+
+    def _update_state(self, verdict: Diagnosis) -> None:
+        """Derive the system's state from the journal and from ``verdict``, and log a change of it.
+
+        The diagnosis counts only between switches, where it decides between protected, suspect and cut-off.
+        """
+        if self._journal.switches is None and self._journal.read_at is None:
+            return  # the journal has not been read yet
+        base = state_after(self._journal.switches.all) if self._journal.switches is not None else self.state
+        if base in {SystemState.PROTECTED, SystemState.ABANDONED}:
+            ill = verdict.kind not in {VerdictKind.HEALTHY, VerdictKind.UNKNOWN, VerdictKind.STORE_FAILURE}
+            blind = self._journal.switches is None or verdict.kind is VerdictKind.CUT_OFF
+            event = SystemEvent.LOST_STORES if blind else SystemEvent.DOUBTED if ill else SystemEvent.CLEARED
+            base = next_state(base, event) if is_allowed(base, event) else base
+        if base is not self.state:
+            self._deps.report("state", before=self.state.value, now=base.value, sentence=verdict.sentence)
+            self.state = base
+
+    async def _order(self, verdict: Diagnosis) -> None:
+        """Order a switch to this site in the journal, with the diagnosis as its reason.
+
+        A failure is logged, and the next evaluation tries again.
+        """
+        try:
+            switch = await self._deps.journal.order(
+                to=self._deps.place.site, reason=verdict.sentence, evidence=verdict.evidence, **self._failure
+            )
+        except ThreefoldError as error:
+            self._log_once("order", f"cannot order a switch: {error.message}")
+            return
+        self._deps.report("switch: ordered", level="warning", switch=switch.number, reason=verdict.sentence)
+        await self._journal.read()

@@ -1,0 +1,204 @@
+"""The application's files at the agent's site: copies while another site is active, and their agents after a switch.
+
+Only `complete` makes a copy fit for production, and it runs before ``promoting`` is decided. A files agent works only
+while its site is active (files_site_rule.py). So a folder has one writer, and no agent confirms for a stale one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from threefold.features.failover.switching.files_agents import FilesAgents
+from threefold.features.standby.files_copy import CopyState, FilesCopy
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.reports.files_beacon import AgentStatus
+from threefold.storage.files.choice import Moment
+
+_SUPERVISE_INTERVAL_S: Final = 1.0
+_SOURCE_POLL_S: Final = 0.1
+_SOURCE_WAIT_S: Final = 5.0  # after this wait for the source's files agents, the switch reports it and asks again
+_WITHOUT_FILES: Final = "to switch without the files: threefold failover --abandon, then again with --without-files"
+
+ReadBeacon = Callable[[str], Awaitable[tuple[AgentStatus | None, bool]]]  # files_beacon.find_agent
+
+
+class FilesIncomplete(Unavailable):
+    """A copy of the application's files is not complete yet, so the switch has to wait."""
+
+
+class FilesLacking(FilesIncomplete):
+    """A copy lacks files that only the source of a planned switch has, so waiting does not help."""
+
+
+@dataclass(frozen=True, slots=True)
+class SiteSet:
+    """One set of the application's files at this site, with the standby name of its files agent.
+
+    ``copy`` is None if the application keeps using the same files after a switch.
+    """
+
+    name: str
+    path: str
+    standby: str
+    copy: FilesCopy | None
+
+
+class SiteFiles:
+    """Manages the sets of files of one site: their copies before a switch to it, and their files agents afterwards.
+
+    ``waited`` lists the standby names that commits are meant to wait for. ``host`` is this machine's name.
+    """
+
+    def __init__(
+        self,
+        sets: Sequence[SiteSet],
+        agents: FilesAgents,
+        beacon: ReadBeacon,
+        clock: Clock,
+        *,
+        waited: Sequence[str],
+        host: str,
+    ) -> None:
+        """Collect the copies of the site's ``sets``. Neither the copying nor any files agent is started yet."""
+        self.agents = agents
+        self.waited = waited
+        self.own_waited = [name for name in waited if name in agents.programs]
+        self._sets = sets
+        self._beacon = beacon
+        self._copies = {each.name: each.copy for each in sets if each.copy is not None}
+        self._clock = clock
+        self._host = host
+        self._following: list[asyncio.Task[None]] = []
+        self._supervising: list[asyncio.Task[None]] = []
+
+    # --- while another site is active ---
+
+    async def follow(self) -> None:
+        """Keep the copies up to date in the background, and end this site's files agents."""
+        await self.stop_agents()
+        if not self._following:
+            self._following += [asyncio.create_task(copy.follow()) for copy in self._copies.values()]
+
+    def permit_rebuild(self) -> None:
+        """Allow the folders in which the application has kept its files here to become copies of the active site's."""
+        for copy in self._copies.values():
+            copy.claim()
+
+    @property
+    def fault(self) -> ThreefoldError | None:
+        """Return the first error of a copy for which a switch would have to wait, or None if no copy has one."""
+        return next((copy.fault for copy in self._copies.values() if copy.fault), None)
+
+    def facts(self) -> list[dict[str, Any]]:
+        """Return the state of each copy for the agent's beacon. The list is empty unless the copies are following."""
+        return [{"name": name, **copy.facts()} for name, copy in self._copies.items()] if self._following else []
+
+    # --- a switch to this site ---
+
+    async def until_source_stored(self, stopped: Lsn) -> None:
+        """Wait until the files agents at the source of a planned switch have stored their last changes.
+
+        This is needed because commits have not waited for large files and scanned sets. ``stopped`` is the start of the
+        checkpoint record of the source's shutdown. Raises FilesIncomplete after `_SOURCE_WAIT_S`, and FilesLacking if
+        an agent does not run.
+        """
+        until = self._clock.monotonic() + _SOURCE_WAIT_S
+        for standby in sorted({each.standby for each in self._sets if each.copy}):
+            while True:
+                agent, certain = await self._beacon(standby)
+                if agent is not None and agent.stored_to and Lsn.parse(agent.stored_to) > stopped:
+                    break
+                if certain and (agent is None or agent.state == "stopped"):
+                    raise FilesLacking(f"the files agent {standby} does not run at the source")
+                if self._clock.monotonic() > until:
+                    raise FilesIncomplete(
+                        f"the files agent {standby} has not stored the source's last changes", hint=_WITHOUT_FILES
+                    )
+                await self._clock.sleep(_SOURCE_POLL_S)
+
+    async def complete(self, moment: Moment, *, planned: bool) -> dict[str, Any]:
+        """Bring each copy to the files of ``moment``, the log's end, and return the facts for ``promoting``.
+
+        The facts are the result for each set (``files``), the files agents that this site runs (``agents``), and those
+        that commits wait for from the first write (``waits``). Raises FilesIncomplete if a copy cannot be completed
+        yet.
+
+        Waiting does not bring back a file that the stores lack, so it is only listed. For a ``planned`` switch
+        FilesLacking is raised instead, and the switch is abandoned, because its source still has the file.
+        """
+        await _end(self._following)
+        for name, copy in self._copies.items():
+            try:
+                await copy.complete(moment)
+            except ThreefoldError as error:
+                hint = f"{error.hint}; {_WITHOUT_FILES}" if error.hint else _WITHOUT_FILES
+                raise FilesIncomplete(f"files {name}: {error.message}", hint=hint) from None
+            if planned and copy.problems:
+                raise FilesLacking(f"files {name}: {copy.problems[0]}")
+        unstored = {each.standby for each in self._sets if each.copy and each.copy.state is CopyState.NOT_STORED}
+        return {
+            "files": [self._result(each) for each in self._sets],
+            "agents": list(self.agents.programs),
+            "waits": [name for name in self.own_waited if name not in unstored],
+        }
+
+    def skipped(self) -> dict[str, Any]:
+        """Return the facts for ``promoting`` of a switch without the files: each copy is reported as incomplete."""
+        problem = {"problems": ["they were not completed, and no agent protects them: --without-files"]}
+        return {"files": [self._result(each) | (problem if each.copy else {}) for each in self._sets]}
+
+    def _result(self, each: SiteSet) -> dict[str, Any]:
+        """Describe for the step ``promoting`` where one set's files are, and which problems its copy has."""
+        copy = each.copy
+        return {
+            "name": each.name,
+            "path": each.path,
+            "host": self._host if each.standby in self.agents.programs or copy else "",
+            "copied": copy is not None,
+            "problems": copy.problems if copy else [],
+            "notes": copy.notes if copy else [],
+        }
+
+    def start_agents(self) -> None:
+        """Start this site's files agents, and restart them whenever they end. They wait until the site is active."""
+        if not self._supervising and self.agents.programs:
+            self.agents.start()
+            self._supervising.append(asyncio.create_task(self._supervise()))
+
+    async def stop_agents(self) -> None:
+        """Stop restarting this site's files agents and ask them to end, also those that an earlier process started."""
+        await _end(self._supervising)
+        self.agents.stop()
+
+    async def _supervise(self) -> None:
+        """Restart each files agent that has ended, checking once a second, until cancelled."""
+        while True:
+            await self._clock.sleep(_SUPERVISE_INTERVAL_S)
+            self.agents.start()
+
+    # --- while this site is active ---
+
+    async def hand_over(self) -> None:
+        """Stop updating the copies and remove their markers, so that the folders belong to the application."""
+        await _end(self._following)
+        for copy in self._copies.values():
+            await copy.hand_over()
+
+    async def close(self) -> None:
+        """End the background work. The files agents keep running."""
+        await _end(self._following)
+        await _end(self._supervising)
+        for copy in self._copies.values():
+            await copy.close()
+
+
+async def _end(tasks: list[asyncio.Task[None]]) -> None:
+    """Cancel these background tasks, wait until they have ended, and empty the list."""
+    await cancel_and_wait(*tasks)
+    tasks.clear()

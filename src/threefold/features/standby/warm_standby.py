@@ -1,0 +1,156 @@
+"""The warm standby: a PostgreSQL at a site that is not active, kept ready to take over.
+
+It is restored from the stores and follows the active site's primary by streaming. If the primary has failed or has
+recycled its WAL, the standby gets the missing WAL from the log in the stores. It uses no replication slot on the
+primary, because Threefold creates only the DRaaS server's slot there (invariant 10). Its application_name is not the
+one that commits wait for.
+
+The standby may have more WAL than the log: bytes that the primary had flushed and that were not acknowledged. That is
+harmless (settings.py). Below the log's end it must not differ from the log. If it does, it has another history:
+`feed` raises `ForeignCopy`, and the next `prepare` rebuilds it.
+
+This process may be killed at any moment: PostgreSQL keeps running, and `prepare` and `start` continue with it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from pathlib import Path
+
+from threefold.features.standby.copy import CopyDeps, Prepared, make_copy, newest_record
+from threefold.features.standby.differences import keeping_notes, own_settings
+from threefold.features.standby.folder import editing_standby
+from threefold.features.standby.log_feeder import LogFeeder
+from threefold.features.standby.promotion import Promotion
+from threefold.features.standby.rejoin import why_rebuild_needed
+from threefold.features.standby.server import StandbyPlace, StandbyRunner
+from threefold.features.standby.settings import FolderAction, FolderState, choose_action, standby_overrides
+from threefold.features.standby.settings_follower import NewerSettings, SettingsFollower
+from threefold.features.standby.tablespaces import own_folder, remove_links
+from threefold.kernel.errors import Refused
+from threefold.postgres.binaries import major_of
+from threefold.postgres.server.control import read_control
+from threefold.postgres.server.process import Server
+from threefold.recover.folder.marker import MARKER_DRAFT, MachineComparison, read_marker
+from threefold.recover.folder.writing import disk_errors, write_durably
+from threefold.recover.server_settings.configure import write_files
+
+
+class Standby:
+    """One site's warm standby: it prepares the data folder, and has the parts that run, feed and promote its server.
+
+    Only one coroutine at a time may use these parts, but `runner.position` and `settings.read_newer` may run
+    concurrently.
+    """
+
+    def __init__(self, place: StandbyPlace, deps: CopyDeps) -> None:
+        """Build the parts that run, feed and promote the standby at ``place``, without starting its server."""
+        self._deps = deps
+        self.runner = StandbyRunner(place, deps.find_binaries, deps.clock, deps.progress)
+        self.data_dir = self.runner.data_dir
+        self.settings = SettingsFollower(self.runner, deps)
+        self.feeder = LogFeeder(self.runner, deps)
+        self.promotion = Promotion(self.runner, deps, self.feeder, self.settings)
+
+    @property
+    def server(self) -> Server:
+        """Return the `Server` object for the standby's folder. Raises NotFound before there is a data folder."""
+        return self.runner.server
+
+    async def prepare(self, *, rebuild: bool = False) -> Prepared:
+        """Make sure that the folder has a standby: keep the existing one, restore it from the stores, or rebuild it.
+
+        ``rebuild`` allows this site's former primary to be replaced; only the chunks that differ are fetched. Raises
+        Refused for a database without that permission, for another system's, and for one whose server is running.
+        """
+        found = self._inspect()
+        match choose_action(found, rebuild=rebuild):
+            case FolderAction.KEEP:
+                if found.marker.adapted is False:
+                    await self.settings.adapt()
+                await self.settings.machine.assess(self.runner)
+                return Prepared("kept")
+            case FolderAction.RESTORE:
+                replace = False
+            case FolderAction.REBUILD:
+                replace = True
+        if found.running is not None:
+            await self.runner.stop()
+        await asyncio.to_thread(self.data_dir.mkdir, mode=0o700, parents=True, exist_ok=True)
+        made = await make_copy(self._deps, self.data_dir, rebuild=replace)
+        self._deps = dataclasses.replace(self._deps, accepts_loss=False)  # the consent was for this folder
+        self.runner.forget_replay(new_files=True)
+        await self.settings.adapt()
+        return made
+
+    async def demote(self) -> Prepared:
+        """Make this site's former primary, which was shut down cleanly, a standby.
+
+        It is used without changes if the log has all of its WAL. Otherwise it is rebuilt, and changes that only it had
+        are lost: they were never confirmed to a client, or else `make_copy` refuses.
+        """
+        found = self._inspect()
+        if found.ours or found.empty or not found.postgres or found.marker.is_unfinished:
+            return await self.prepare()
+        if found.running is not None:
+            raise Refused(
+                f"PostgreSQL is running in {self.data_dir}, process {found.running}: it cannot be made a standby",
+                hint=f"stop its service first, or without one: kill -INT {found.running}",
+            )
+        control = await read_control(self.server.binaries, self.data_dir)
+        log = await self._deps.log()
+        why = await why_rebuild_needed(control, log, self.data_dir / "pg_wal", self.server.account)
+        if why:
+            self._deps.progress.note(f"the former primary is rebuilt from the stores: {why}")
+            made = await self.prepare(rebuild=True)
+            return Prepared(made.how, made.snapshot, made.bytes_needed, made.bytes_fetched, why)
+        record = None if (self.data_dir / "postgresql.conf").exists() else await newest_record(self._deps)
+        with disk_errors(self.data_dir):
+            with editing_standby(self.data_dir) as marker:
+                marker.foreign = ""
+                marker.adapted = False
+                marker.notes = []
+                marker.machine = MachineComparison()
+                marker.replay_start = control.checkpoint
+            if record is not None:
+                with keeping_notes(self.data_dir, self._deps.progress) as notes:
+                    write_files(self.data_dir, notes, record)
+            with editing_standby(self.data_dir) as marker:
+                marker.own_settings = own_settings(self.data_dir)
+            self.runner.write_overrides(standby_overrides(control.limits, control.segment_size, follow=""))
+            write_durably(self.data_dir / "standby.signal", "")
+        self.runner.forget_replay()
+        await self.settings.adapt()
+        return Prepared("kept")
+
+    async def tidy(self, newer: NewerSettings) -> None:
+        """Adopt the primary's newer settings, and remove the links of dropped tablespaces; this may restart the server.
+
+        Only links to folders that were not created for this standby are removed, because the primary may use such a
+        folder again. ``newer`` is the result of `SettingsFollower.read_newer`.
+        """
+        dropped = await self.runner.dropped_tablespaces()
+        if foreign := [oid for oid, folder in dropped.items() if folder.parent != own_folder(self.data_dir)]:
+            await self.runner.stop()
+            with disk_errors(self.data_dir):
+                remove_links(self.data_dir, foreign)
+            await self.runner.launch()
+        await self.settings.adopt(newer)
+
+    def _inspect(self) -> FolderState:
+        """Look at what the data folder contains and whether a server runs on it, to decide what to do with it."""
+        found = inspect_folder(self.data_dir)
+        return dataclasses.replace(found, running=self.server.pid) if found.postgres else found
+
+
+def inspect_folder(folder: Path) -> FolderState:
+    """Look at what a data folder contains, without asking whether a server runs on it."""
+    return FolderState(
+        folder,
+        empty=not folder.is_dir() or not any(path.name != MARKER_DRAFT for path in folder.iterdir()),
+        marker=read_marker(folder),
+        postgres=major_of(folder) is not None and (folder / "global").is_dir(),
+        signal=(folder / "standby.signal").exists(),
+        running=None,
+    )

@@ -1,0 +1,74 @@
+"""Assembles the web application of `threefold records serve`: the pages, the API and the access check."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from fastapi import FastAPI, Request, Response
+from fastapi.exceptions import RequestValidationError
+from fastapi.responses import HTMLResponse, JSONResponse
+from starlette.exceptions import HTTPException
+from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp
+
+from threefold.features.undo.web.access import API_PREFIX, AccessSecrets, deny
+from threefold.features.undo.web.api import api_router
+from threefold.features.undo.web.job import error_json
+from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.ui.web import assets
+from threefold.ui.web.access import guarded
+from threefold.ui.web.undo.backend import Json, LoginBackend
+from threefold.ui.web.undo.routes import ROUTES_WITH_LOGIN, PageHost, records_router, status_of
+
+_API_HINT = "see docs/reference/records-api.md"
+
+
+def create_app(backend: LoginBackend, secrets: AccessSecrets, *, system: str, operator: str) -> ASGIApp:
+    """Build the web application: the API, the pages if they have an access link, and the check of each request.
+
+    ``system`` is the name in the header of the pages. ``operator`` is the author of their applies, for the audit.
+    """
+    app = FastAPI(openapi_url=None)
+    host = _page_host(f"/{secrets.page_path}", backend, system, operator)
+    app.include_router(api_router(backend))
+    if secrets.page_path:
+        app.include_router(records_router(host.base, lambda _request: host, ROUTES_WITH_LOGIN))
+        app.mount(f"{host.base}/static", StaticFiles(directory=assets.STATIC))
+    _add_error_handlers(app, host)
+    return guarded(app, partial(deny, secrets))
+
+
+def _page_host(base: str, backend: LoginBackend, system: str, operator: str) -> PageHost:
+    """Connect the shared records pages to this server: their base path, backend, author and templates."""
+    templates = assets.environment(Path(__file__).parent / "templates")
+
+    def render(template: str, context: Json, status: int) -> Response:
+        """Render a page's template with the system's name, as an HTML response with this status."""
+        return HTMLResponse(templates.get_template(template).render(context, system=system), status)
+
+    return PageHost(base, backend, {"name": operator}, render, logins=backend)
+
+
+def _add_error_handlers(app: FastAPI, host: PageHost) -> None:
+    """Make the application answer errors in the API's JSON format, and a wrong page address with a page."""
+
+    @app.exception_handler(ThreefoldError)
+    async def known_error(_request: Request, error: ThreefoldError) -> Response:
+        """Answer a ThreefoldError with its JSON and the HTTP status of its kind."""
+        return JSONResponse(error_json(error), status_of(error))
+
+    @app.exception_handler(RequestValidationError)
+    async def invalid_body(request: Request, error: RequestValidationError) -> Response:
+        """Answer an invalid request body as BadInput, naming its first invalid field."""
+        first = error.errors()[0]
+        message = f"invalid {'.'.join(map(str, first['loc']))}: {first['msg'].lower()}"
+        return await known_error(request, BadInput(message, hint=_API_HINT))
+
+    @app.exception_handler(HTTPException)
+    async def routing_error(request: Request, error: HTTPException) -> Response:
+        """Answer an unknown address or method, with JSON in the API and otherwise with a page."""
+        kind = NotFound if error.status_code == 404 else BadInput
+        if request.scope["path"].startswith(API_PREFIX):
+            return JSONResponse(error_json(kind(error.detail.lower(), hint=_API_HINT)), error.status_code)
+        return host.page("problem", error.status_code, error=kind(error.detail.lower(), hint="check the address"))

@@ -1,0 +1,167 @@
+"""Keeps each row with its parent where the transaction changed keys that other rows reference.
+
+There, the old value of a reference may now be the key of another row. Three rules apply:
+
+- A reference gets its old value only while its old parent is the row with that key.
+- A reference that the transaction gave to another parent has changed, also if its value is the same. ON UPDATE CASCADE
+  takes it along with that parent, so it is written afterwards.
+- Without a cascade, a key changes only together with all rows that reference it (screening.py, linked_updates.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+
+from threefold.features.undo.merge import (
+    AS_AFTER,
+    AS_BEFORE,
+    DELETED,
+    NEWER,
+    NO_COLUMNS,
+    UNTOUCHED,
+    UPDATED,
+    Columns,
+    Obstacle,
+    TablePlan,
+)
+from threefold.features.undo.results import Outcome
+from threefold.features.undo.session import Session
+from threefold.features.undo.tables import ForeignKey
+from threefold.features.undo.write import statements
+from threefold.features.undo.write.live_rows import LiveRows
+from threefold.features.undo.write.relatives import references
+from threefold.features.undo.write.screening import Screen
+from threefold.features.undo.write.stage import Batch, Stage, among
+
+
+def different_rows(stage: Stage) -> str:
+    """Return the SQL condition that the deleted row ``c`` is another row than a created one with the same key.
+
+    That is so if its key includes a reference to a parent that the transaction has deleted or given another key. The
+    created row then has another parent.
+    """
+    had = (
+        f"EXISTS (SELECT FROM {parent.sql} p WHERE (p.kind = '{DELETED}' OR {_moved(key, parent)}) "
+        f"AND {references(key, stage, parent, Stage.before)})"
+        for key, parent in stage.moving_parents
+        if key.columns.keys() <= set(stage.key)
+    )
+    return " OR ".join(had) or "false"
+
+
+def has_moved_parent(stage: Stage) -> str:
+    """Return the SQL condition that the old reference of row ``s`` is the key that a parent has got since."""
+
+    def side(each: Stage, name: str, alias: str) -> str:
+        """Return SQL for the BEFORE value of a column of the child ``s``, or for the AFTER value of a parent's."""
+        return each.before(name, alias) if alias == "s" else each.after(name, alias)
+
+    found = (
+        f"EXISTS (SELECT FROM {parent.sql} p WHERE {_moved(key, parent)} "
+        f"AND {references(key, stage, parent, side, alias='s')})"
+        for key, parent in stage.moving_parents
+        if key.on_update == "c"
+    )
+    return " OR ".join(found) or "false"
+
+
+async def find_reassigned(session: Session, stage: Stage) -> None:
+    """Find the rows whose reference kept its value while the transaction gave that key to another parent.
+
+    For example, after customers 1 and 2 have exchanged their ids, an order that still has customer_id 1 belongs to the
+    other customer. Such rows become updated rows, and are recorded in ``stage.reassigned``. The columns that a cascade
+    will write count as changed.
+    """
+    carried: set[str] = set()
+    for key, parent in stage.moving_parents:
+        for own, other in key.columns.items() if key.on_update == "c" else ():
+            if other not in parent.changed or own not in stage.writable:
+                continue
+            carried.add(own)
+            same_values = ", ".join(
+                f"{stage.slot('b', name)} = CASE kind WHEN '{UPDATED}' THEN {stage.before(name, 'c')} "
+                f"ELSE {stage.after(name, 'c')} END"
+                for name in stage.places
+            )
+            for row in await session.column(f"""
+                UPDATE {stage.sql} c SET kind = '{UPDATED}', {same_values}
+                WHERE (kind = '{UNTOUCHED}' OR {stage.before(own, "c")} = {stage.after(own, "c")})
+                  AND EXISTS (SELECT FROM {parent.sql} p WHERE {_differs(parent, [other])}
+                              AND {references(key, stage, parent, Stage.after)}) RETURNING n"""):
+                stage.rows[UPDATED].add(row)
+                stage.reassigned.setdefault(own, set()).add(row)
+    stage.changed = tuple(name for name in stage.writable if name in carried or name in stage.changed)
+
+
+async def mark_reassigned(live: LiveRows, stage: Stage, states: dict[int, str]) -> None:
+    """Correct the state (merge.py) of each reassigned reference in ``states``, which its value alone cannot show.
+
+    A reference with another value than AFTER is newer work. Otherwise it must be set back if it does not lead to its
+    old parent, and is as before if it does.
+    """
+    for name, rows in stage.reassigned.items():
+        place, present = stage.changed.index(name), sorted(rows & states.keys())
+        astray: set[int] = set()
+        for query, obstacle in _screens({}, stage, stage.joined, present, _written(stage, NO_COLUMNS)):
+            astray.update(await live.session.column(query) if name in obstacle.columns else ())
+        for row, same in (await live.read(stage, present, statements.guard(stage, [name]))).items():
+            state = NEWER if not same else AS_AFTER if row in astray else AS_BEFORE
+            states[row] = states[row][:place] + state + states[row][place + 1 :]
+
+
+def for_insert(plans: Mapping[Stage, TablePlan], stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Return queries for the rows of ``batch`` that, once inserted, would not reference their old parent."""
+    return _screens(plans, stage, f"{stage.sql} s", batch[stage], _written(stage, stage.places))
+
+
+def for_update(plans: Mapping[Stage, TablePlan], columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Return queries for the rows of ``batch`` that would miss their old parent if ``columns`` were set back."""
+    screens = _screens(plans, stage, stage.joined, batch[stage], _written(stage, columns))
+    return ((query, obstacle) for query, obstacle in screens if columns & obstacle.columns)
+
+
+def _written(stage: Stage, columns: Collection[str]) -> Callable[[str], str]:
+    """Return a function that gives the SQL for a column's value in a row once these ``columns`` are set back."""
+    return lambda name: stage.cast(name, stage.before(name)) if name in columns else stage.table.columns[name].typed()
+
+
+def _screens(
+    plans: Mapping[Stage, TablePlan], stage: Stage, source: str, rows: Sequence[int], value: Callable[[str], str]
+) -> Iterator[Screen]:
+    """Yield for each foreign key to changed keys a query for the ``rows`` that would miss their old parent.
+
+    ``value`` gives the SQL for a column's value after the write, and ``source`` is the FROM clause. In the query, ``p``
+    is the staged parent and ``o`` its live row. A row misses its old parent if that has another key now, if it is
+    deleted and replaced, or if a moved row has the referenced key.
+    """
+    for key, parent in stage.moving_parents:
+        columns = parent.table.columns
+        is_old = references(key, stage, parent, Stage.before, alias="s")
+        has_key = " AND ".join(columns[other].equals(value(own), "o") for own, other in key.columns.items())
+        returned = plans[parent].outcomes[Outcome.INSERTED_BACK] if parent in plans else set()
+        whole = " AND ".join(
+            f"{columns[name].text('o')} IS NOT DISTINCT FROM {parent.before(name, 'p')}" for name in parent.writable
+        )
+        live_row = f"{parent.table.only} o ON {parent.match('o', 'p')} AND NOT {among(parent.gone, 'p')}"
+        pairs = f"SELECT s.n FROM {source} JOIN {parent.sql} p ON {is_old}"
+        elsewhere = f"""{pairs} LEFT JOIN {live_row} WHERE {among(rows)} AND ({has_key}) IS NOT TRUE
+            AND {_moved(key, parent)}"""
+        replaced = f"""{pairs} JOIN {live_row} WHERE {among(rows)} AND p.kind = '{DELETED}'
+            AND NOT ({among(returned, "p")} OR {whole})"""
+        taken = f"""SELECT s.n FROM {source} JOIN ({parent.sql} p JOIN {live_row}) ON {has_key}
+            WHERE {among(rows)} AND {_moved(key, parent)} AND ({is_old}) IS NOT TRUE"""
+        reason = f"the row of {parent.table.name} that it referenced does not have its old key"
+        obstacle = Obstacle(Outcome.PARENT_GONE, reason, frozenset(key.columns))
+        yield f"{elsewhere} UNION {replaced} UNION {taken}", obstacle
+
+
+def _moved(key: ForeignKey, parent: Stage) -> str:
+    """Return the SQL condition that the key of parent ``p`` is changed by the transaction or by the undo's cascade."""
+    carried = set[int]().union(*(parent.reassigned.get(name, ()) for name in key.columns.values()))
+    return f"({_differs(parent, key.columns.values())} OR {among(carried, 'p')})"
+
+
+def _differs(parent: Stage, columns: Collection[str]) -> str:
+    """Return the SQL condition that the transaction has updated one of these ``columns`` in the staged row ``p``."""
+    differ = " OR ".join(f"{parent.before(name, 'p')} IS DISTINCT FROM {parent.after(name, 'p')}" for name in columns)
+    return f"p.kind = '{UPDATED}' AND ({differ})"

@@ -1,0 +1,65 @@
+"""Delivers messages through blocking clients, without delaying the event loop or the end of the process."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from functools import partial
+from typing import Final
+
+from threefold.features.undo.alerts.beacon import Alert
+from threefold.health.alerts.messages import Message, mass_change_message
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.network.http_client import timed_out
+from threefold.kernel.process.threads import in_own_thread
+
+# Blocks until the receiver has accepted the message. Raises ThreefoldError, without a secret in its text.
+Channel = Callable[[Message, datetime], None]
+
+SOCKET_TIMEOUT_S: Final = 10.0
+_DELIVERY_TIMEOUT_S: Final = 30.0
+
+
+async def deliver(channel: Channel, message: Message, now: datetime) -> str:
+    """Returns why the delivery failed; empty if it succeeded."""
+    return await failure_of(partial(channel, message, now))
+
+
+async def failure_of(exchange: Callable[[], None]) -> str:
+    """Run a blocking exchange with a receiver. Returns why it failed; empty if it succeeded.
+
+    Uses a thread of its own: receivers that hang would exhaust the event loop's pool, which the protection needs.
+    """
+    try:
+        async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
+            return await asyncio.wrap_future(in_own_thread(partial(_attempt, exchange)))
+    except TimeoutError:
+        return timed_out(_DELIVERY_TIMEOUT_S).message
+
+
+def _attempt(exchange: Callable[[], None]) -> str:
+    try:
+        exchange()
+    except ThreefoldError as error:
+        return error.message
+    except Exception as error:  # noqa: BLE001 - its text may contain a secret
+        return type(error).__name__
+    return ""
+
+
+class MassChangeSender:
+    """Sends the watcher's alerts to all channels. A retry skips the channels that have accepted the alert."""
+
+    def __init__(self, system: str, channels: Mapping[str, Channel]) -> None:
+        self._system = system
+        self._channels = channels
+        self._pending: dict[str, list[str]] = {}
+
+    async def send(self, alert: Alert, now: datetime) -> str:
+        message, names = mass_change_message(self._system, alert), self._pending.pop(alert.id, list(self._channels))
+        results = await asyncio.gather(*(deliver(self._channels[name], message, now) for name in names))
+        failed = {name: reason for name, reason in zip(names, results, strict=True) if reason}
+        if failed:
+            self._pending[alert.id] = list(failed)
+        return "; ".join(reason if name == "webhook" else f"{name}: {reason}" for name, reason in failed.items())

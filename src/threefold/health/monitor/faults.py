@@ -1,0 +1,195 @@
+"""Decides which faults a system has, and when a change has lasted long enough for a message. No I/O.
+
+A fact that is unknown gives no finding, so it neither begins nor ends a fault. Unknown protection is a fault itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
+from math import isinf
+from typing import TYPE_CHECKING, Final
+
+from threefold.features.drill.reports.schedule import DrillSchedule
+from threefold.health.monitor.condition import Condition
+from threefold.health.rules.judgement import Setup, missing_guard
+from threefold.health.rules.protection import Commits
+from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.words import duration, exact_duration
+from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION
+from threefold.protect.primary.agent_links import agent_command
+from threefold.protect.primary.commit_wait import PrimaryState
+from threefold.protect.snapshot.damaged_pages import KnownDamage
+from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
+
+if TYPE_CHECKING:  # the files agent needs none of what this imports
+    from threefold.health.monitor.stored_facts import Drills
+
+_STORE: Final = "store/"
+_FIRST_TASK_GRACE_S: Final = 3600.0
+_GUARD_GRACE_S: Final = 15.0  # it may be starting
+_TASK_HINTS: Final = {
+    "snapshot": "threefold snapshot",
+    "scrub": "threefold store scrub",
+    "drill": "threefold drill run",
+}
+
+
+def of_protection(condition: Condition, *, after_guard: bool = False) -> Finding:
+    """Return the finding that says whether the database is protected.
+
+    ``after_guard`` says that the guard has reported this fault's end. If the fault stayed open, a new one would get no
+    message.
+    """
+    problem = condition.problem
+    if problem is None:
+        return Finding("protection", Severity.OK, "the database is protected again", at_once=after_guard)
+    measured = problem.severity is Severity.CRITICAL
+    commits, state = (
+        condition.health.commits,
+        "the database is not protected" if measured else "the protection is unknown",
+    )
+    text = f"{'nobody can save, and ' * commits.nobody_can_save}{state}: {problem.text}"
+    hint = "\n".join(filter(None, [problem.remedy or "threefold status", commits.way_out]))
+    return Finding("protection", problem.severity, text, hint)
+
+
+def of_standing(reason: Finding | None, host: str) -> Finding:
+    """Return the finding that the primary of ``host`` is a copy or replaced, or without a ``reason`` that it is not."""
+    fault = f"not-production/{host}"
+    if reason is None:
+        return Finding(fault, Severity.OK, f"the database at {host} is production now")
+    return Finding(
+        fault,
+        Severity.CRITICAL,
+        f"the database at {host} is not production: {reason.text}",
+        reason.remedy,
+        at_once=True,
+    )
+
+
+def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Finding:
+    """The last message of a DRaaS server or a files agent. It has the name under which the leader ends that fault."""
+    is_server = standby == APPLICATION_NAME
+    subject = Phrase.SERVER if is_server else f"{Phrase.AGENT} {standby}"
+    start = setup.protect or "threefold protect" if is_server else setup.files or agent_command(standby)
+    if setup.limit_s is not None and primary.guard == GUARD_SESSION:
+        limit = exact_duration(setup.limit_s)
+        text = f"{subject} {Phrase.ENDED}: commits wait for {limit}, then work goes on unprotected"
+    else:
+        text = f"nobody can save: {subject} {Phrase.ENDED}, and commits wait until it runs again"
+    fault = "protection" if is_server else f"files-agent/{standby}"
+    return Finding(fault, Severity.CRITICAL, text, f"start it again: {start}\n{setup.way_out}")
+
+
+def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
+    """A limit on the wait that no guard would keep."""
+    if (reason := missing_guard(commits, setup)) is not None:
+        yield Finding("guard-absent", Severity.WARNING, reason.text, reason.remedy, min_delay_s=_GUARD_GRACE_S)
+    elif commits.guard is not None:
+        yield Finding("guard-absent", Severity.OK, "the wait of commits is as the settings say")
+
+
+def reasons_of(findings: Iterable[Finding]) -> list[Finding]:
+    """The faults that are present, as reasons that degrade the protection."""
+    return [each for each in findings if each.is_fault]
+
+
+def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Finding]:
+    problems = condition.store_problems
+    if problems is None:
+        return
+    for name, problem in problems.items():
+        if problem and name in condition.set_back:
+            text = f"store {name} was set back to an older state, and counts again once it is refilled"
+            yield Finding(_STORE + name, Severity.WARNING, text, "wait: Threefold refills it by itself")
+        elif problem:
+            remedy = "threefold store status"
+            if NO_CREDENTIALS in problem:
+                remedy = f"if it is lost, replace it ({REPLACE_PAGE}). Otherwise `{remedy}` says how to give its key"
+            yield Finding(_STORE + name, Severity.WARNING, f"store {name} is unavailable: {problem}", remedy)
+        else:
+            yield Finding(_STORE + name, Severity.OK, f"store {name} is available again")
+    for fault in open_faults:
+        if fault.startswith(_STORE) and (name := fault.removeprefix(_STORE)) not in problems:
+            yield Finding(fault, Severity.OK, f"store {name} is no longer one of the system's stores")
+
+
+def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]) -> Iterator[Finding]:
+    """Overdue snapshots, scrubs and drills. A new system has some time for its first ones."""
+    for task, age in ages_s.items():
+        limit, hint = max_ages_s[task], _TASK_HINTS[task]
+        if not limit:
+            yield Finding(task, Severity.OK, f"the age of the newest {task} is no longer checked")
+        elif age is None:
+            continue
+        elif isinf(age):
+            yield Finding(
+                task, Severity.WARNING, f"no {task} is recorded", hint, min_delay_s=min(limit, _FIRST_TASK_GRACE_S)
+            )
+        elif age > limit:
+            yield Finding(task, Severity.WARNING, f"a {task} {Phrase.OVERDUE}: the newest is {duration(age)} old", hint)
+        else:
+            yield Finding(task, Severity.OK, f"the newest {task} is {duration(age)} old")
+
+
+def uses_drills(drills: Drills, schedule: DrillSchedule) -> bool:
+    """Decide whether the system has ever run or scheduled a drill."""
+    return bool(drills.history.passed or drills.history.attempts or schedule.next_due)
+
+
+def of_drills(drills: Drills, schedule: DrillSchedule, now: datetime) -> list[Finding]:
+    """Return the findings that say whether the newest drill has failed, and whether one is overdue."""
+    age_s, limit_s = max(now.timestamp() - drills.proven, 0.0), schedule.max_age_s(drills.proven_at, now)
+    return [*_of_failed_drill(drills), *of_tasks({"drill": age_s}, {"drill": limit_s})]
+
+
+def _of_failed_drill(drills: Drills) -> Iterator[Finding]:
+    """The fault lasts until a drill passes."""
+    if failed := drills.history.failed:
+        text = f"a drill failed: report {failed.number} of {failed.began:%Y-%m-%d}, at step {failed.failure}"
+        yield Finding("drill-failed", Severity.WARNING, text, "correct the cause, then: threefold drill run")
+    elif drills.history.passed:
+        yield Finding("drill-failed", Severity.OK, "the newest drill passed")
+
+
+def of_damage(damage: KnownDamage, now: datetime) -> Iterator[Finding]:
+    """The fault lasts until a snapshot has read the files again, or they are gone."""
+    if damage.servers:
+        cause = "; ".join(each.text for each in damage.servers)
+        age = now - min(datetime.fromisoformat(each.since) for each in damage.servers)
+        yield Finding(
+            "damaged-pages", Severity.WARNING, cause, damage.servers[0].hint, since_s=max(age.total_seconds(), 0)
+        )
+    else:
+        yield Finding("damaged-pages", Severity.OK, "the newest snapshot found no damaged page")
+
+
+def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:
+    """A forgotten `threefold upgrade finish`. ``age_s``: 0 if no upgrade is in progress."""
+    if age_s is None:
+        return
+    if 0 < limit_s < age_s:
+        text = f"automatic fail-over is paused: an upgrade of PostgreSQL began {duration(age_s)} ago"
+        yield Finding("upgrade", Severity.WARNING, text, "threefold upgrade check")
+    else:
+        yield Finding(
+            "upgrade", Severity.OK, f"the upgrade of PostgreSQL is {'no longer overdue' if age_s else 'finished'}"
+        )
+
+
+class Debouncer:
+    """Tracks since when each fault has been present, or absent, without interruption. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[str, bool], float] = {}
+
+    def lasting(self, findings: Iterable[Finding], now: float, delay_s: float) -> dict[Finding, float]:
+        """Record the current findings. Returns those that have lasted for the delay, with their start."""
+        starts = {each: self._since.get((each.id, each.is_fault), now) for each in findings}
+        self._since = {(each.id, each.is_fault): start for each, start in starts.items()}
+        return {
+            each: start
+            for each, start in starts.items()
+            if each.at_once or now - start >= max(delay_s, each.min_delay_s)
+        }

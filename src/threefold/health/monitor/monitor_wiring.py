@@ -1,0 +1,185 @@
+"""Connects the systems of a process to its metrics endpoint and to the channels of [alerts]."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from typing import Final
+
+import psutil
+
+from threefold.features.drill.reports_wiring import schedule_of
+from threefold.health.alerts.alerts_wiring import check_secrets, heartbeat_url, receivers_of
+from threefold.health.alerts.heartbeat import Heartbeat
+from threefold.health.alerts.notifiers import apply_settings, new_notifier
+from threefold.health.monitor.check_runner import CheckRunner
+from threefold.health.monitor.condition import WorkFailure
+from threefold.health.monitor.endpoint import Endpoint, serve_metrics
+from threefold.health.monitor.files_faults import FilesFaults
+from threefold.health.monitor.site_faults import SiteFaults
+from threefold.health.monitor.source_fault import SourceFault
+from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.monitor.system_monitor import MonitorLimits, SystemMonitor
+from threefold.health.rules.health_settings import setup_of
+from threefold.health.rules.judged_sets import wanted_sets
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.finding import Phrase
+from threefold.kernel.process.planned import SetUpMark
+from threefold.kernel.process.stop_mark import STOP_MARK
+from threefold.kernel.report import log_event
+from threefold.protect.leader.background import background_tasks
+from threefold.protect.reports.leader_feed import LeaderFeed
+from threefold.protect.reports.store_memory import recall
+from threefold.settings.components import Components, primary_of, warm_site
+from threefold.settings.sections.sections import Settings
+
+_BOOT_S: Final = 180.0
+
+
+class Monitors:
+    """The monitors of one process's systems."""
+
+    def __init__(self, process: str, endpoint: Endpoint) -> None:
+        self.endpoint = endpoint
+        self._process = process
+        self._systems: dict[str, SystemMonitor] = {}
+        self._settings: dict[str, Settings] = {}
+        self._open_stores: dict[str, AsyncExitStack] = {}
+
+    @asynccontextmanager
+    async def system(self, name: str) -> AsyncIterator[Callable[[Exception], None]]:
+        """Report this system until the block ends, whether or not its work runs. Yields a callback for its errors."""
+        clock = SystemClock()
+        notifier = new_notifier(name, self._process, clock)
+        monitor = self._systems[name] = SystemMonitor(notifier, clock, log_event)
+        not_ready = monitor.not_protecting if self._process == "protect" else monitor.not_observing
+        try:
+            with self.endpoint.publishing(monitor.samples, not_ready, system=name):
+                async with background_tasks(
+                    {"the monitoring": monitor.run, "the alerts": notifier.run}, clock, log_event
+                ):
+                    yield lambda error: monitor.work_failed(_failure(self._process, error))
+        finally:
+            del self._systems[name]
+            self._settings.pop(name, None)
+            await self._replace_stores(name, None)
+
+    @asynccontextmanager
+    async def observing(
+        self,
+        settings: Settings,
+        opening: AbstractAsyncContextManager[Components],
+        checks: Callable[[SystemMonitor, Components], CheckRunner] | None = None,
+    ) -> AsyncIterator[tuple[Components, LeaderFeed]]:
+        """Enter ``opening``, and monitor through its stores. The settings also apply if that fails.
+
+        The stores stay open after the block, until the next ones are open or the system ends. Between two runs of its
+        work, the monitor needs them to read the leader's status, and the notifier to avoid duplicate messages.
+
+        A process that can lead gives the function that builds its ``checks``.
+        """
+        name = settings.system.name
+        monitor = self._systems[name]
+        if self._settings.get(name, settings).store != settings.store:
+            await self._replace_stores(name, None)
+            monitor.forget_observations()
+        self._settings[name] = settings
+        _configure(monitor, settings)
+        monitor.feed.remembered_epoch = recall(settings).epoch
+        async with AsyncExitStack() as stack:
+            parts = await stack.enter_async_context(opening)
+            monitor.checks = (
+                checks(monitor, parts) if checks else CheckRunner((), lambda: settings.system.accept, parts.clock)
+            )
+            access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+            await stack.enter_async_context(
+                monitor.using(access, lambda site: primary_of(settings, _dsn(settings, site)))
+            )
+            await self._replace_stores(name, stack.pop_all())
+        yield parts, monitor.feed
+
+    def feed(self, name: str) -> LeaderFeed:
+        """Return the feed of a system's monitor, also if its stores could not be opened."""
+        return self._systems[name].feed
+
+    async def _replace_stores(self, name: str, new: AsyncExitStack | None) -> None:
+        previous = self._open_stores.pop(name, None)
+        if new is not None:
+            self._open_stores[name] = new
+        if previous is not None:
+            await previous.aclose()
+
+
+@asynccontextmanager
+async def monitoring(process: str, system: str | None, listen: str | None) -> AsyncIterator[Monitors]:
+    """Serve the metrics of a process. Without ``system``, the caller adds systems with `Monitors.system`."""
+    async with serve_metrics(process, system or "all", listen, log_event) as endpoint:
+        monitors = Monitors(process, endpoint)
+        async with monitors.system(system) if system else nullcontext():
+            yield monitors
+
+
+def _failure(process: str, error: Exception) -> WorkFailure:
+    """Describe a process's error for the monitoring.
+
+    Other errors than a ThreefoldError are named only by their type, because their text may contain a secret.
+    """
+    protects = process == "protect"
+    subject = Phrase.SERVER if protects else f"the {process}"
+    if isinstance(error, ThreefoldError):
+        return WorkFailure(f"{subject} {Phrase.FAILED}: {error.message}", error.hint or "threefold check", protects)
+    return WorkFailure(f"{subject} {Phrase.FAILED}: {type(error).__name__}", "see `system failed` in its log", protects)
+
+
+def _dsn(settings: Settings, site: str) -> str | None:
+    return next((each.dsn for each in settings.sites() if each.name == site), None)
+
+
+def _source_fault(settings: Settings) -> SourceFault | None:
+    if settings.source is None:
+        return None
+    from threefold.features.managed_database.source_wiring import copy_condition  # noqa: PLC0415 - only with [source]
+
+    interval_s = 3 * settings.source.interval.total_seconds()
+    return SourceFault(lambda site: copy_condition(settings, _dsn(settings, site), timeout_s=15), interval_s)
+
+
+def _site_faults(settings: Settings) -> SiteFaults:
+    names = [site.name for site in settings.sites()]
+    interval_s, warm = settings.alerts.refresh.total_seconds(), warm_site(settings)
+    agents = bool(warm or receivers_of(settings))
+    return SiteFaults(
+        names, lambda site: primary_of(settings, _dsn(settings, site)).dsn, warm, interval_s, agents=agents
+    )
+
+
+def _is_started_by_boot() -> bool:
+    """Decide whether this is a service that has started within minutes of systemd itself."""
+    with suppress(psutil.Error):
+        return STOP_MARK in os.environ and psutil.Process().create_time() - psutil.Process(1).create_time() < _BOOT_S
+    return False
+
+
+def _configure(monitor: SystemMonitor, settings: Settings) -> None:
+    alerts = settings.alerts
+    max_ages = {
+        "snapshot": alerts.max_snapshot_age,
+        "scrub": alerts.max_scrub_age,
+        "upgrade": alerts.max_upgrade_age,
+    }
+    max_ages_s = {task: age.total_seconds() for task, age in max_ages.items()}
+    delay_s, refresh_s = alerts.delay.total_seconds(), alerts.refresh.total_seconds()
+    monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s, schedule_of(settings))
+    apply_settings(monitor.notifier, settings, SystemClock())
+    monitor.sets_up = SetUpMark(settings.folder, SystemClock()).holds
+    monitor.boots = _is_started_by_boot()
+    monitor.source, monitor.sites, monitor.setup = _source_fault(settings), _site_faults(settings), setup_of(settings)
+    monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
+    monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
+    try:
+        if alerts.faults:
+            check_secrets(settings)
+    except ThreefoldError as error:
+        log_event("cannot send alerts", level="error", reason=error.message, hint=error.hint)

@@ -1,0 +1,39 @@
+"""Checks what would stop the business later: a wait that nothing ends. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.protect.primary.primary_facts import Facts
+
+
+def of_guard(facts: Facts, awaited: int) -> Iterator[Finding]:
+    """Warn if the guard could not work on this primary, for lack of pg_monitor or of free WAL senders.
+
+    It needs a WAL sender for each of the ``awaited`` standbys, and one more to replace a frozen guard.
+    """
+    if not facts.monitor:
+        cause = f"the guard cannot see which commits wait: {facts.role} lacks pg_monitor"
+        yield Finding(
+            "guard-monitoring", Severity.WARNING, cause, "see the finding about monitoring", subject="max_wait"
+        )
+    if (limit := int(facts.settings["max_wal_senders"])) < (needed := max(facts.wal_senders, awaited) + awaited + 1):
+        cause = f"the guard may be unable to connect: max_wal_senders is {limit}, and {needed} are needed"
+        yield Finding(
+            "guard-wal-senders",
+            Severity.WARNING,
+            cause,
+            f"set max_wal_senders to {needed + 2}, and restart",
+            subject="max_wait",
+        )
+
+
+SPOOL_WITH_FILES = Finding(
+    "spool-without-files",
+    Severity.WARNING,
+    "the spool does not hold files",
+    'max_wait = "30s" in [system]',
+    "without two stores, the first upload makes all commits wait",
+    subject="without_quorum",
+)

@@ -1,0 +1,298 @@
+"""Decides how well each set of files is protected, and what a disaster would lose of it. Pure.
+
+The primary shows whether an agent runs and whether commits wait for it; the agent's beacon shows the rest. A beacon can
+be that of an earlier start, so it counts only while the agent is connected and confirms. The RPO of a set is 0 only if
+commits wait for its agent, the agent waits for the set, and no file of the set is pending or left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from enum import StrEnum
+from typing import Final
+
+from threefold.health.rules.protection import Assessment, Commits, Protection, state_of
+from threefold.kernel.majority import STORES
+from threefold.kernel.output.finding import Finding, Phrase, Severity, gravest_first
+from threefold.kernel.output.words import plural, size
+from threefold.protect.primary import manager_advice
+from threefold.protect.primary.agent_links import AgentLink, agent_command
+from threefold.protect.primary.commit_wait import Effect, effect_of
+from threefold.protect.reports.files_beacon import AgentStatus, FilesProblemKind, RestoreLeft, SetStatus
+from threefold.protect.reports.line_report import Backlog, roughly
+
+# The problems despite which every file of a set is stored.
+_HARMLESS: Final = frozenset({FilesProblemKind.MASS_CHANGE})
+_LINE_FIGURES_HOLD_S: Final = 45.0  # the leader's monitoring keeps a beacon for 20 s
+
+BeaconSeen = tuple[AgentStatus | None, bool]  # as `find_agent` returns it
+
+
+class Cause(StrEnum):
+    """Why a set is not fully protected, in addition to the agent's own `FilesProblemKind`."""
+
+    NO_AGENT = "no-agent"
+    UNKNOWN = "unknown"
+    STARTING = "starting"
+    PENDING = "pending"
+    NOT_AWAITED = "not-awaited"  # commits could wait for the set, and do not
+    FOLLOWS = "follows"  # commits cannot wait for the set
+
+
+_AFTER_A_START: Final = frozenset({*Cause, FilesProblemKind.FAILING}) - {Cause.FOLLOWS}
+
+
+@dataclass(frozen=True, slots=True)
+class WantedSet:
+    """A set of files as the settings name it. ``waits`` means that commits are meant to wait for it."""
+
+    name: str
+    path: str
+    standby: str
+    waits: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SetCondition:
+    """The judgement of how well one set of files is protected.
+
+    ``faults`` are keyed by `Cause` or `FilesProblemKind`. ``status`` is None unless a running agent reports the set.
+    ``runs`` says whether its agent is connected, and is None if that is unknown. ``rpo_s`` is None if it is unknown, or
+    if no time limits the loss. ``restore`` is what an unfinished recovery has yet to bring into the set.
+    ``backlog`` is what the agent has to send over a full line, for all its sets, until commits return.
+    """
+
+    wanted: WantedSet
+    runs: bool | None
+    faults: Mapping[str, Finding]
+    status: SetStatus | None = None
+    host: str = ""
+    synchronous: bool = False
+    rpo_s: float | None = None
+    restore: RestoreLeft | None = None
+    backlog: Backlog | None = None
+
+    @property
+    def protection(self) -> Protection:
+        """Return the set's state: that of its gravest fault, or "protected" if it has none."""
+        return state_of(self.faults.values())
+
+    @property
+    def lossless(self) -> bool:
+        """Return whether each file that was closed before a confirmed commit is on two stores."""
+        return self.rpo_s == 0
+
+    @property
+    def is_settled(self) -> bool:
+        """Return whether the set is free of the faults that are usual for a moment after its agent's start."""
+        return _AFTER_A_START.isdisjoint(self.faults)
+
+
+def agent_id(standby: str) -> str:
+    """Return the id of a finding about the files agent with this standby name."""
+    return f"files-agent/{standby}"
+
+
+def fault_id(set_name: str, kind: str) -> str:
+    """Return the id of a finding about a set of files. ``kind`` is a `Cause` or a `FilesProblemKind`."""
+    return f"files/{set_name}/{kind}"
+
+
+def assess_files(
+    sets: Sequence[WantedSet], beacons: Mapping[str, BeaconSeen], commits: Commits, now: datetime
+) -> tuple[SetCondition, ...]:
+    """Judge how well each set of files is protected, from its agent's beacon and what the primary shows.
+
+    ``beacons`` is keyed by standby name. A beacon that is absent from it could not be read.
+    """
+    return tuple(_assess(each, beacons.get(each.standby, (None, False)), commits, now) for each in sets)
+
+
+def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment:
+    """Combine the assessment of the database with the conditions of its sets of files."""
+    if not sets:
+        return database
+    found = dict.fromkeys((*database.reasons, *(reason for each in sets for reason in each.faults.values())))
+    reasons = gravest_first(found)
+    protected = database.protected and all(each.lossless for each in sets)
+    return Assessment(state_of(reasons) if reasons else database.protection, protected, reasons)
+
+
+def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondition:
+    """Add an unfinished restore of files, ``left``, to a set's condition.
+
+    An interrupted restore is a fault, but no risk: the stores have the missing files.
+    """
+    if left is None or left.running:
+        return replace(condition, restore=left)
+    text = f"files {condition.wanted.name}: their restore was interrupted, {describe_left(left)}"
+    hint = left.command or "run the same `threefold recover` command again"
+    faults = {
+        **condition.faults,
+        FilesProblemKind.RESTORE_INTERRUPTED: Finding(
+            fault_id(condition.wanted.name, FilesProblemKind.RESTORE_INTERRUPTED), Severity.WARNING, text, hint
+        ),
+    }
+    return replace(condition, faults=faults, restore=left)
+
+
+def with_lost_data(condition: SetCondition, reasons: Sequence[Finding]) -> SetCondition:
+    """Add to a set's condition that the stores have lost its data, if that is among the system's ``reasons``."""
+    lost = {each.kind: each for each in reasons if each.id == f"data-lost/files/{condition.wanted.name}"}
+    return replace(condition, faults={**condition.faults, **lost}, rpo_s=None) if lost else condition
+
+
+def describe_left(left: RestoreLeft) -> str:
+    """Put into words what an unfinished restore has yet to bring, such as "with 12 files (3.4 MB) to go"."""
+    if left.files is None:
+        return "with all old files to go"
+    return f"with {plural(left.files, 'file')} ({size(left.bytes or 0)}) to go"
+
+
+def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime) -> SetCondition:
+    """Judge one set of files. Its agent must be connected, reach the stores, run, and report the set."""
+    (beacon, certain), agent = seen, f"the files agent {wanted.standby}"
+    if commits.agents is None:
+        text = f"{Phrase.UNKNOWN} {agent} runs: the primary does not show its standbys"
+        return SetCondition(
+            wanted, None, {Cause.UNKNOWN: Finding(agent_id(wanted.standby), Severity.UNKNOWN, text, "threefold check")}
+        )
+    link = next((each for each in commits.agents if each.name == wanted.standby), None)
+    if link is None:
+        return SetCondition(wanted, False, {Cause.NO_AGENT: _absent(wanted.standby, seen)})
+    if link.cut_off:
+        text = f"files {wanted.name}: {agent} cannot write to two stores"
+        reason = Finding(
+            fault_id(wanted.name, FilesProblemKind.FAILING),
+            Severity.CRITICAL,
+            text,
+            "check the stores from the agent's host",
+        )
+        return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
+    if not certain:
+        text = f"{Phrase.STATE_OF} {agent} is unknown: {Phrase.TOO_FEW_STORES}"
+        return SetCondition(
+            wanted,
+            True,
+            {Cause.UNKNOWN: Finding(agent_id(wanted.standby), Severity.UNKNOWN, text, "threefold store status")},
+        )
+    if beacon is None or beacon.state != "running":
+        text = f"{agent} is starting" + (f": {beacon.reason}" if beacon and beacon.state == "waiting" else "")
+        return SetCondition(wanted, True, {Cause.STARTING: Finding(agent_id(wanted.standby), Severity.WARNING, text)})
+    status = next((each for each in beacon.sets if each.name == wanted.name), None)
+    if status is None:
+        text = f"files {wanted.name}: {agent} runs with other settings, and does not store them"
+        reason = Finding(
+            fault_id(wanted.name, FilesProblemKind.FAILING),
+            Severity.CRITICAL,
+            text,
+            f"give the agent on {beacon.host} these settings, and restart it",
+        )
+        return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
+    condition = replace(_of_running(wanted, status, link, commits, now), host=beacon.host)
+    if wanted.waits and link.awaited:
+        condition = replace(condition, backlog=awaited_backlog(beacon, now))
+    return with_restore(_with_time_to_go(condition, beacon), status.restore)
+
+
+def awaited_backlog(beacon: AgentStatus, now: datetime) -> Backlog | None:
+    """Return what an agent has yet to send over a full line until commits return, if its beacon is current."""
+    if beacon.awaited_bytes and _age_s(beacon.at, now) <= _LINE_FIGURES_HOLD_S:
+        return Backlog(beacon.awaited_bytes, beacon.line_rate)
+    return None
+
+
+def _with_time_to_go(condition: SetCondition, beacon: AgentStatus) -> SetCondition:
+    """Add to the fault of pending files how long the agent needs for those of all its sets."""
+    faults = dict(condition.faults)
+    if beacon.line_rate and (pending := faults.get(Cause.PENDING)):
+        seconds = STORES * sum(each.pending_bytes for each in beacon.sets) / beacon.line_rate
+        faults[Cause.PENDING] = replace(pending, cause=f"{pending.cause}; the line needs {roughly(seconds)}")
+    return replace(condition, faults=faults)
+
+
+def _absent(standby: str, seen: BeaconSeen) -> Finding:
+    """Explain that new files are unprotected because their agent is not connected, using its last beacon."""
+    beacon, certain = seen
+    if beacon is None:
+        how = "has not run yet" if certain else "is not connected"
+    elif beacon.state == "waiting":
+        how = f"on {beacon.host} was last seen waiting ({beacon.reason})"
+    else:
+        how = f"on {beacon.host} {'was stopped' if beacon.state == 'stopped' else 'is not connected'}"
+    text = f"new files are not protected: the files agent {standby} {how}"
+    return Finding(agent_id(standby), Severity.CRITICAL, text, f"on the host with the files: {agent_command(standby)}")
+
+
+def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits, now: datetime) -> SetCondition:
+    """Judge a set whose agent runs and reports it: collect its faults, and calculate its RPO."""
+    holds_commits = all(effect_of(each) is Effect.BLOCKED for each in commits.problems or ())
+    synchronous = wanted.waits and status.waits and link.awaited and holds_commits
+    starting = status.starting or not link.confirms
+    pending_s = _age_s(status.pending_since, now) if status.pending_files else None
+    delay_s = 0.0 if synchronous else max(status.scan_seconds + status.store_seconds, link.lag_s)
+    faults = dict(_problems(status))
+    unlimited = starting or (status.first_copy and pending_s is not None) or not _HARMLESS.issuperset(faults)
+    if pending_s is not None:
+        faults[Cause.PENDING] = Finding(
+            fault_id(wanted.name, Cause.PENDING), Severity.WARNING, _describe_pending(status), since_s=pending_s
+        )
+    elif starting:
+        faults[Cause.STARTING] = Finding(
+            fault_id(wanted.name, Cause.STARTING),
+            Severity.WARNING,
+            "the first scan since the agent's start is not finished",
+        )
+    if not synchronous:
+        faults |= [_not_waiting(wanted, status, link, commits)]
+    rpo_s = max(delay_s, pending_s or 0.0)
+    measured = rpo_s > 0 or (synchronous and pending_s is None)
+    named = {kind: replace(each, cause=f"files {wanted.name}: {each.cause}") for kind, each in faults.items()}
+    return SetCondition(wanted, True, named, status, "", synchronous, rpo_s if measured and not unlimited else None)
+
+
+def _problems(status: SetStatus) -> Iterator[tuple[str, Finding]]:
+    """Turn the problems that an agent reports about a set into one reason for each kind of problem."""
+    for kind in dict.fromkeys(each.kind for each in status.problems):
+        of_kind = [each for each in status.problems if each.kind == kind]
+        severity = Severity.CRITICAL if kind == FilesProblemKind.FAILING else Severity.WARNING
+        yield (
+            kind,
+            Finding(
+                fault_id(status.name, kind), severity, "; ".join(each.message for each in of_kind), of_kind[0].hint
+            ),
+        )
+
+
+def _describe_pending(status: SetStatus) -> str:
+    """Put into words how many files of a set are not stored yet, with the first of their paths."""
+    amount = f"{plural(status.pending_files, 'file')} ({size(status.pending_bytes)})"
+    if status.first_copy:
+        return f"the first copy is not finished: {amount} to go"
+    more = ", ..." if status.pending_files > len(status.pending_paths) else ""
+    return f"{amount} not stored yet" + (f": {', '.join(status.pending_paths)}{more}" if status.pending_paths else "")
+
+
+def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Finding]:
+    """Return the cause and the reason for a set whose files commits do not wait for, with a remedy if one exists."""
+    text = Phrase.FILES_NOT_AWAITED
+    if not status.waits:
+        return Cause.FOLLOWS, Finding(
+            fault_id(wanted.name, Cause.FOLLOWS), Severity.WARNING, f"they are scanned, and {text}"
+        )
+    if not wanted.waits or link.awaited:  # a managed source, or a reason that applies to the database as well
+        return Cause.FOLLOWS, Finding(fault_id(wanted.name, Cause.FOLLOWS), Severity.WARNING, text)
+    ready = link.confirms and commits.wanted_names
+    hint = (
+        manager_advice.hint(commits.manager, {manager_advice.NAMES: commits.wanted_names})
+        if ready
+        else "threefold check"
+    )
+    return Cause.NOT_AWAITED, Finding(fault_id(wanted.name, Cause.NOT_AWAITED), Severity.WARNING, text, hint)
+
+
+def _age_s(at: str, now: datetime) -> float:
+    """Return the seconds since the ISO 8601 time ``at``, or 0 if it is empty or in the future."""
+    return max((now - datetime.fromisoformat(at)).total_seconds(), 0.0) if at else 0.0

@@ -1,0 +1,52 @@
+"""The sets of files in the settings, as the status and the monitoring judge them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from threefold.health.rules.files_condition import Cause, SetCondition, WantedSet, agent_id, with_restore
+from threefold.kernel.errors import Refused
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.protect.files.later.record import restore_left
+from threefold.protect.files.restoring.hold import check_hold, hold_file
+from threefold.settings.sections.sections import Settings
+
+
+def wanted_sets(settings: Settings) -> tuple[WantedSet, ...]:
+    return tuple(
+        WantedSet(each.name, each.path, each.standby, each.wait and each.standby in settings.files_standbys)
+        for each in settings.files
+    )
+
+
+def with_restores(settings: Settings, sets: Sequence[SetCondition]) -> tuple[SetCondition, ...]:
+    """Add the unfinished restores on this host to the sets that no running agent has scanned yet. Blocks."""
+    folders = {each.name: settings.path(Path(each.path)) for each in settings.files if not each.is_bucket}
+    return tuple(
+        with_restore(each, restore_left(folders[each.wanted.name]))
+        if each.wanted.name in folders and (each.status is None or each.status.starting)
+        else each
+        for each in sets
+    )
+
+
+def with_holds(settings: Settings, sets: Sequence[SetCondition], timeline: int) -> tuple[SetCondition, ...]:
+    """Names the hold that keeps a set's agent from connecting, if `recover` has written it on this host. Blocks."""
+
+    def explained(each: SetCondition) -> SetCondition:
+        file = hold_file(settings.folder, settings.system.name, each.wanted.name)
+        try:
+            check_hold(file, settings.path(Path(each.wanted.path)), timeline, end=False)
+        except Refused as error:
+            reason = Finding(
+                agent_id(each.wanted.standby),
+                Severity.CRITICAL,
+                f"new files are not protected: {error.message}",
+                error.hint,
+            )
+            return replace(each, faults={Cause.NO_AGENT: reason})
+        return each
+
+    return tuple(explained(each) if each.runs is False else each for each in sets)

@@ -1,0 +1,262 @@
+"""The status of a system in plain text. `threefold status` and the pages show these words."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Final
+
+from threefold.features.drill.reports.schedule import day_of
+from threefold.features.drill.reports.wording import reservation
+from threefold.health.rules.files_condition import Cause, SetCondition, describe_left
+from threefold.health.rules.protection import Assessment, Protection, StoreSeen
+from threefold.health.status.drills import DrillStatus
+from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.watcher import Watcher
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.words import duration, moment, plural, size
+from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine
+from threefold.recover.before.recovery_points import RecoveryPoints
+
+PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
+LEFT_OUT_RPO: Final = "files that no set protects would be lost"
+UNKNOWN_RPO: Final = "unknown: see above"
+
+
+class Tone(StrEnum):
+    """How a text is coloured. The values are also CSS classes."""
+
+    GOOD = "good"
+    WARNING = "warning"
+    BAD = "bad"
+    UNKNOWN = "unknown"
+
+
+TONES: Final = {
+    Protection.PROTECTED: Tone.GOOD,
+    Protection.DEGRADED: Tone.WARNING,
+    Protection.UNPROTECTED: Tone.BAD,
+    Protection.UNKNOWN: Tone.UNKNOWN,
+}
+_STORE_TONES: Final = {"voting": Tone.GOOD, "silent": Tone.BAD, "lost": Tone.BAD}
+
+
+@dataclass(frozen=True, slots=True)
+class Headline:
+    """The state of the protection and its most severe reason. ``since`` is empty if it is unknown.
+
+    ``alarm`` precedes the state: "Nobody can save", or "". ``way_out``: see `Assessment`.
+    """
+
+    state: str
+    tone: Tone
+    text: str
+    since: str = ""
+    hint: str = ""
+    alarm: str = ""
+    way_out: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """A sentence. ``lead`` is the part before it that is shown in the colour of ``tone``."""
+
+    tone: Tone
+    text: str = ""
+    lead: str = ""
+    hint: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.lead} {self.text}".strip()
+
+
+def headline(status: ProtectionStatus) -> Headline:
+    assessment = status.assessment
+    if not assessment.reasons:
+        if status.applications:
+            return Headline("only the database is protected", Tone.WARNING, protected_text(status))
+        return Headline(Protection.PROTECTED.value, Tone.GOOD, protected_text(status))
+    first, state = assessment.reasons[0], assessment.protection
+    holds = state is Protection.DEGRADED and assessment.protected
+    text = f"{PROTECTED_TEXT}, but " if holds and not status.applications and not status.has_open_loss else ""
+    alarm, began = "Nobody can save" * assessment.nobody_can_save, since(first, status.at)
+    return Headline(state.value, TONES[state], text + first.text, began, first.remedy, alarm, assessment.way_out)
+
+
+def state_text(assessment: Assessment) -> str:
+    """The state in a list of systems."""
+    return f"{assessment.protection}{' (nobody can save)' * assessment.nobody_can_save}"
+
+
+def protected_text(status: ProtectionStatus) -> str:
+    """What is true of a system without a fault."""
+    accepted = except_accepted(status)
+    if status.files and not status.applications:
+        return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)}){accepted}"
+    names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
+    return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT + accepted
+
+
+def files_remarks(status: ProtectionStatus) -> list[str]:
+    """List what is no reason in the state: running restores, accepted gaps, what was not checked, and advice."""
+    restores = (
+        f"The files of {each.wanted.name} are being restored, newest first, {describe_left(each.restore)}."
+        for each in status.files
+        if each.restore and each.restore.running
+    )
+    notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
+    return [*restores, *accepted_lines(status), *status.files_notes, *notes, *(each.text for each in status.notes)]
+
+
+def accepted_lines(status: ProtectionStatus) -> list[str]:
+    """Describe each finding, and each gap in the protection of the files, that the settings accept."""
+    of_sets = (
+        f"{each.wanted.name}, accepted: {gap}" for each in status.files if each.status for gap in each.status.accepted
+    )
+    findings = (f"{each.id}, accepted: {each.text}" for each in status.accepted)
+    return [*findings, *of_sets, *(f"{each.key}, accepted: {each.text}" for each in status.left_out if each.accepted)]
+
+
+def except_accepted(status: ProtectionStatus) -> str:
+    return ", except the accepted gaps" if accepted_lines(status) else ""
+
+
+def site_name(status: ProtectionStatus) -> str:
+    """The site at which the system runs."""
+    active = status.sites.active
+    return active.site if active and active.switch else status.site
+
+
+def with_start(reason: Finding, now: datetime) -> str:
+    start = since(reason, now)
+    return f"{reason.text} (since {start})" if start else reason.text
+
+
+def since(reason: Finding, now: datetime) -> str:
+    if reason.since_s is None:
+        return ""
+    at = now - timedelta(seconds=reason.since_s)
+    return f"{at:%Y-%m-%d %H:%M:%S} UTC ({duration(reason.since_s)})"
+
+
+def systems_summary(states: Iterable[str]) -> str:
+    """Count the systems by state in one line, such as ``3 systems: 1 degraded, 2 protected``."""
+    counts = Counter(states)
+    return f"{plural(counts.total(), 'system')}: " + ", ".join(f"{number} {state}" for state, number in counts.items())
+
+
+def rpo_text(status: ProtectionStatus) -> str:
+    """What a disaster would lose now."""
+    if status.assessment.protected and not status.applications:
+        if any(each.kind == "unlogged-tables" for each in status.assessment.reasons):
+            return "0 for ordinary tables: the rows of unlogged ones would be lost"
+        return f"0: no confirmed change would be lost{except_accepted(status)}"
+    if status.assessment.goes_on:
+        return "all that was saved since work went on unprotected"
+    rpo = database_rpo_text(status)
+    if rpo == UNKNOWN_RPO:
+        return rpo
+    if status.applications:
+        return f"database: {rpo}; its files would be lost"
+    if status.leaves_out_files:
+        return f"database: {rpo}; {LEFT_OUT_RPO}"
+    return f"database: {rpo}; files: see below" if status.files else rpo
+
+
+def database_rpo_text(status: ProtectionStatus) -> str:
+    if (leader := status.leader) is None:
+        return UNKNOWN_RPO
+    assessment, source = status.database or status.assessment, status.source
+    is_degraded, is_async = assessment.protection is Protection.DEGRADED, leader.durability == "async"
+    if is_degraded and source is not None and source.rpo_s is not None and not source.facts.synchronous:
+        return f"{duration(source.rpo_s + (leader.rpo_seconds if is_async else 0.0))}: the lag behind the source"
+    if assessment.protected:
+        return "0"
+    return f"{duration(leader.rpo_seconds)}; max_lag at most" if is_degraded and is_async else UNKNOWN_RPO
+
+
+def files_rpo_text(condition: SetCondition) -> str:
+    if condition.rpo_s is None:
+        return "no change measured" if condition.faults.keys() <= {Cause.NOT_AWAITED, Cause.FOLLOWS} else "unknown"
+    return "0" if condition.lossless else duration(condition.rpo_s)
+
+
+def store_state(line: StoreLine | None, seen: StoreSeen | None, leader: LeaderStatus | None, *, lives: bool) -> Line:
+    """Word a store's state, from the leader's report (``line``) and this process's own query (``seen``).
+
+    ``lives`` says whether the leader runs. If not, no store is written to, and the reported state is outdated.
+    """
+    if seen is not None and not seen.answers:
+        return Line(Tone.BAD, lead="no answer")
+    if line is None or (seen is not None and not lives):
+        return Line(Tone.WARNING, lead="answers")
+    if seen is not None and not seen.takes_writes:
+        return Line(Tone.BAD, lead="no writes")
+    if leader is not None and line.state == "voting" and line.name == leader.bundled:
+        return Line(Tone.GOOD, lead="gets bundles")
+    if leader is not None and _is_last_in_line(line, leader):
+        return Line(Tone.GOOD, lead="gets it later")
+    return Line(_STORE_TONES.get(line.state, Tone.WARNING), lead=line.state)
+
+
+def _is_last_in_line(store: StoreLine, leader: LeaderStatus) -> bool:
+    """Decide whether this store's copies wait on purpose, because the full line serves the two others first."""
+    if not leader.waits_for_line or any(each.state not in {"voting", "behind"} for each in leader.stores):
+        return False
+    return all(each.waiting_bytes < store.waiting_bytes for each in leader.stores if each.name != store.name)
+
+
+def snapshot_line(points: RecoveryPoints | ThreefoldError) -> Line:
+    if isinstance(points, ThreefoldError):
+        hint = points.hint or "run `threefold verify`"
+        return Line(Tone.BAD, points.message, "The recovery points are unknown:", hint)
+    if not points.catalogue.summaries:
+        return Line(Tone.WARNING, "No snapshot yet, so no recovery is possible. Take one: threefold snapshot")
+    last = points.catalogue.summaries[-1]
+    end = f", the log goes on to {points.extent.end}" if points.extent else ""
+    if last.damaged_pages:
+        return Line(
+            Tone.WARNING, lead=f"Last snapshot {moment(last.stopped)} ({size(last.size)}, with damaged pages){end}."
+        )
+    return Line(Tone.GOOD, f"Last snapshot {moment(last.stopped)} ({size(last.size)}){end}.")
+
+
+def pin_lines(points: RecoveryPoints | ThreefoldError) -> list[Line]:
+    """Name each pin whose snapshot is lost."""
+    lost = [] if isinstance(points, ThreefoldError) else points.catalogue.lost_pins()
+    return [
+        Line(
+            Tone.WARNING, lead=f"No store has the snapshot that is pinned as {pin.name}.", hint="run `threefold verify`"
+        )
+        for pin in lost
+    ]
+
+
+def drill_lines(drills: DrillStatus) -> list[Line]:
+    """Describe the last passed drill. A failed or overdue one is a finding instead."""
+    if drills.faults:
+        return []
+    if (passed := drills.history.passed) is None:
+        return [Line(Tone.UNKNOWN, "No drill has passed yet. To prove the recovery: threefold drill run")]
+    return [Line(Tone.GOOD, f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}")]
+
+
+def watcher_lines(watcher: Watcher) -> list[Line]:
+    """Whether mass changes are watched and their alerts delivered."""
+    if watcher.state == "never started":
+        return [Line(Tone.UNKNOWN, "Mass changes of records are not watched: threefold records watch")]
+    lines = []
+    if trouble := watcher.beacon.webhook_trouble:
+        pending = plural(sum(each.pending for each in watcher.beacon.alerts), "alert")
+        lines.append(Line(Tone.WARNING, trouble, f"A receiver has not accepted {pending}:"))
+    if watcher.state == "watching":
+        quiet = "" if watcher.alerts else ": no alert in the last 24 hours"
+        return [*lines, Line(Tone.GOOD, f"Mass changes are watched{quiet}.")]
+    if watcher.state == "stopped":
+        hint = "start `threefold records watch`"
+        return [*lines, Line(Tone.WARNING, f"{watcher.reason}.", "Mass changes of records are not watched:", hint)]
+    return [*lines, Line(Tone.UNKNOWN, watcher.reason, "New mass changes are unknown:")]

@@ -1,0 +1,468 @@
+"""Changes an existing primary on request, with a superuser's login that stays in this process's memory.
+
+On a node of Patroni or CloudNativePG it only prepares the role, which the replicas receive. The rest is the manager's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pwd
+import shlex
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+from psycopg import sql
+from psycopg.conninfo import conninfo_to_dict
+from psycopg.rows import dict_row
+
+from threefold.host.init import slot_limit
+from threefold.host.init.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
+from threefold.host.init.primary_steps import (
+    Commits,
+    Rights,
+    release_refusal,
+    released_names,
+    role_statements,
+    setting_statements,
+    wait_settings,
+)
+from threefold.host.init.row_grants import lacking_grants
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.output.sql_text import identifier
+from threefold.postgres import maintenance
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.hosts import login_dsn
+from threefold.postgres.server_errors import one_line
+from threefold.postgres.text_loader import with_text
+from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Manager, Tool, recognise
+from threefold.protect.primary.manager_advice import RELOAD, admit, change, drop_slot
+from threefold.storage.vault.server_record import grant_rules, revoke_rules
+
+_SOCKET_DIR: Final = "/var/run/postgresql"  # only PostgreSQL's user can write there, unlike /tmp
+_THIS_HOST: Final = frozenset({"", "localhost", "127.0.0.1", "::1"})
+_OWN_LOGIN: Final = frozenset({"user", "password", "passfile", "sslcert", "sslkey", "sslpassword", "options"})
+# The commits of this session must return while Threefold is down.
+_SESSION: Final = "SET synchronous_commit = local; SET search_path = pg_catalog; SET statement_timeout = '60s'"
+_RELOAD_POLLS: Final = 100
+_POLL_S: Final = 0.1
+_ROLE_USE: Final = """
+SELECT rolsuper AS is_superuser,
+       EXISTS (SELECT FROM pg_shdepend WHERE refobjid = r.oid AND deptype = 'o') AS owns,
+       EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = r.oid) AS connected
+FROM pg_roles r WHERE rolname = %s
+"""
+_OTHER_DATABASES: Final = """
+SELECT DISTINCT datname FROM pg_shdepend JOIN pg_database d ON d.oid = dbid JOIN pg_roles r ON r.oid = refobjid
+WHERE rolname = %s AND deptype = 'a' AND datname <> current_database() ORDER BY 1
+"""
+_STREAMS: Final = "SELECT FROM pg_stat_replication WHERE usename = %s"
+# PostgreSQL 15 has no column file_name, because it cannot include files.
+_OWN_RULES: Final = """
+SELECT file, line_number FROM pg_hba_file_rules r, current_setting('hba_file') AS file
+WHERE user_name = ARRAY[%s] AND coalesce(to_jsonb(r)->>'file_name', file) = file
+"""
+
+_Connection = psycopg.Connection[dict[str, Any]]
+
+
+class Administrator:
+    """Changes an existing primary through an administrator's login.
+
+    ``login`` is a role's name, or a connection string whose keywords replace those of the primary's.
+    """
+
+    def __init__(self, login: str, clock: Clock, note: Callable[[str], None]) -> None:
+        """Parse the value of --admin. Raises BadInput if it is invalid or contains a password.
+
+        ``note`` is called with each change before it is made.
+        """
+        try:
+            self._given = conninfo_to_dict(login) if "=" in login or "://" in login else {"user": login}
+        except psycopg.ProgrammingError:
+            raise BadInput("invalid --admin", hint='give a role, or a string like "host=db user=postgres"') from None
+        if "password" in self._given or "@" in str(self._given.get("host", "")):
+            raise BadInput(
+                "--admin contains a password, which all users of this machine can see",
+                hint="omit it: it is asked for, or read from PGPASSWORD or ~/.pgpass",
+            )
+        self.name = str(self._given.get("user") or "postgres")
+        self.password = os.environ.get("PGPASSWORD")
+        self._clock = clock
+        self._note = note
+
+    def lacks_password(self, primary: ExistingPrimary) -> bool:
+        """Whether the server asks for a password, and none was found."""
+        try:
+            self._connect(primary).close()
+        except psycopg.Error as error:
+            return error.pgconn is not None and error.pgconn.needs_password
+        except ThreefoldError:  # the session reports it
+            return False
+        return False
+
+    async def prepare_role(self, primary: ExistingPrimary) -> None:
+        """Create the role, or grant what it lacks. An existing role keeps its password: others may use it."""
+        async with self._session(primary) as connection:
+            rights = await _rights(connection, primary)
+            await _rows(connection, "BEGIN")  # a role without its password would not be repaired by the next start
+            await self._apply(connection, role_statements(primary.role, primary.database, rights))
+            if not rights.exists:
+                await _set_password(connection, primary)
+                rights = await _rights(connection, primary)
+                await self._apply(connection, role_statements(primary.role, primary.database, rights))  # CONNECT
+            await _rows(connection, "COMMIT")
+
+    async def place_rule_grant(self, primary: ExistingPrimary) -> None:
+        """Let the role read the access rules in ``postgres`` only, or in its own database if ``postgres`` refuses it.
+
+        The role must be able to log in. postgres/rule_grants.py says why the database matters.
+        """
+        database = maintenance.DATABASE if await primary.admits(maintenance.DATABASE) else primary.database
+        async with self._session(primary, database) as connection:
+            if not (await _rights(connection, primary)).reads_rules:
+                self._note(f"in database {database}:")
+                await self._apply(connection, [grant_rules(primary.role)])
+        for other in await primary.misplaced_grants():
+            async with self._session(primary, other) as connection:
+                self._note(f"in database {other}, so that its owner can restore a dump of it:")
+                await self._apply(connection, [revoke_rules(primary.role)])
+
+    async def allow_lookup(
+        self,
+        primary: ExistingPrimary,
+        database: str,
+        queries: Sequence[str],
+        purpose: str = "look up the files of its rows",
+    ) -> None:
+        """Grant what the role lacks to run these queries in a database. Raises Refused, Unavailable."""
+        async with self._session(primary, database) as connection:
+            if statements := await asyncio.to_thread(lacking_grants, connection, primary.role, queries):
+                self._note(f"in database {database}, so that Threefold can {purpose}:")
+                await _rows(connection, "SET lock_timeout = '2s'")
+                await self._apply(connection, statements)
+
+    async def renew_password(self, primary: ExistingPrimary) -> bool:
+        """Give an existing role the password of the settings, after its own was lost with the site.
+
+        Returns False, and changes nothing, for a role that others need: a superuser, an owner of objects, or one with
+        which a standby streams.
+        """
+        async with self._session(primary) as connection:
+            use = await _rows(connection, _ROLE_USE, primary.role)
+            if use and (use[0]["is_superuser"] or use[0]["owns"] or await _rows(connection, _STREAMS, primary.role)):
+                return False
+            if use:
+                self._note(f"ALTER ROLE {identifier(primary.role)} PASSWORD '...';")
+                await _set_password(connection, primary)
+            return True
+
+    async def streaming_standbys(self, primary: ExistingPrimary) -> frozenset[str]:
+        """The names of the standbys that confirm on this server."""
+        async with self._session(primary) as connection:
+            return (await _commits(connection)).confirming
+
+    async def admit(self, primary: ExistingPrimary, lines: Sequence[str]) -> None:
+        """Put the lines at the top of pg_hba.conf, because the first line that matches a login decides."""
+        async with self._session(primary) as connection:
+            if manager := await _manager(connection):
+                raise Refused(
+                    f"pg_hba.conf does not admit the role {primary.role}, and {manager.tool} owns that file",
+                    hint=f"add {admit(manager, lines)}\nThen start `threefold up` again.",
+                )
+            (row,) = await _rows(connection, "SELECT current_setting('hba_file') AS file")
+            if wrong := await _rows(connection, "SELECT line_number, error FROM pg_hba_file_rules WHERE error <> ''"):
+                raise Refused(
+                    f"{row['file']} has an error in line {wrong[0]['line_number']}: {wrong[0]['error']}",
+                    hint="correct it: PostgreSQL reloads the file only without errors",
+                )
+            for line in lines:
+                self._note(f"{row['file']}: {line}")
+            verbatim = "FORMAT csv, QUOTE E'\\x01', DELIMITER E'\\x02'"
+            query = sql.SQL(f"COPY (SELECT unnest({{}}::text[])) TO PROGRAM {{}} ({verbatim})")
+            await _rows(connection, query.format(list(lines), _rewrite_command(row["file"], "cat -")))
+            await self._apply(connection, [RELOAD])
+
+    async def make_commits_wait(
+        self, primary: ExistingPrimary, standbys: Collection[str], agents: Sequence[str], *, sync: bool
+    ) -> None:
+        """Change the primary's settings so that commits wait for Threefold.
+
+        Raises Refused unless all ``standbys`` confirm on the server of this login, which may be another one. Also
+        raises Refused if a cluster manager owns the settings.
+        """
+        async with self._session(primary) as connection:
+            commits = await _commits(connection)
+            if absent := sorted(set(standbys) - commits.confirming):
+                raise Refused(
+                    f"{', '.join(absent)} does not confirm on the server of --admin, so commits would hang",
+                    hint="check that --admin names the server of [system] dsn",
+                )
+            manager = await _manager(connection)
+            changes = wait_settings(commits, agents, sync=sync, manager=manager)
+            if manager is not None:
+                raise Refused(f"{manager.tool} owns the settings of this server", hint=change(manager, changes))
+            await self._set(connection, changes)
+
+    async def release(self, primary: ExistingPrimary) -> tuple[str, str]:
+        """Let commits return without Threefold. Returns synchronous_standby_names before and afterwards."""
+        async with self._session(primary) as connection:
+            before = (await _commits(connection)).names
+            after = released_names(before)
+            if after is None:
+                return before, before
+            if manager := await _manager(connection):
+                raise release_refusal(manager, after)
+            await self._set(connection, {"synchronous_standby_names": after})
+            return before, after
+
+    async def limit_slots(self, primary: ExistingPrimary) -> None:
+        """Set max_slot_wal_keep_size from the free space of the WAL's disk, if it is unlimited. Raises Refused."""
+        async with self._session(primary) as connection:
+            room = slot_limit.SlotRoom.of((await _rows(connection, slot_limit.QUERY))[0])
+            if not room.unlimited or await _manager(connection):
+                return
+            await _rows(connection, "BEGIN; CREATE TEMPORARY TABLE df (line text)")
+            await _rows(connection, "COPY pg_temp.df FROM PROGRAM 'LC_ALL=C df -Pk pg_wal/'")
+            lines = [row["line"] for row in await _rows(connection, "TABLE pg_temp.df")]
+            await _rows(connection, "ROLLBACK")
+            try:
+                limit = room.limit(slot_limit.free_bytes(lines))
+            except ValueError as error:
+                raise Refused(f"cannot measure the primary's free space: {error}") from None
+            await self._apply(connection, setting_statements({slot_limit.NAME: limit}))
+
+    async def drop_slot(self, primary: ExistingPrimary, slot: str) -> bool:
+        """Drop the DRaaS server's slot, and return whether it existed. Raises Refused while a server uses it."""
+        async with self._session(primary) as connection:
+            if (manager := await _manager(connection)) and manager.tool is Tool.PATRONI:
+                self._note(f"Patroni creates a permanent slot again, until: {drop_slot(manager, slot)}")
+            query = "SELECT active FROM pg_replication_slots WHERE slot_name = %s"
+            if (found := await self._until_false(connection, "active", query, slot)) is None:
+                return False
+            if found["active"]:
+                raise Refused(
+                    f"a DRaaS server still uses the slot {slot}", hint="stop it on its host, and run this command again"
+                )
+            await self._apply(connection, [drop_slot(None, slot)])
+            return True
+
+    async def drop_role(self, primary: ExistingPrimary) -> bool:
+        """Drop the role and the lines of pg_hba.conf that name only it. Returns whether the role existed.
+
+        Raises Refused for a role that something else seems to use.
+        """
+        role = primary.role
+        async with self._session(primary) as connection:
+            if use := await self._until_false(connection, "connected", _ROLE_USE, role):
+                signs = {"is a superuser": "is_superuser", "owns objects": "owns", "is still connected": "connected"}
+                if reasons := [text for text, column in signs.items() if use[column]]:
+                    hint = "stop Threefold on other hosts; if another program uses the role, omit --drop-role"
+                    raise Refused(f"the role {role} is kept, because it {' and '.join(reasons)}", hint=hint)
+                for row in await _rows(connection, _OTHER_DATABASES, role):
+                    await self._revoke_all(primary, row["datname"])
+                await _rows(connection, "BEGIN")  # a role that cannot be dropped keeps its rights on functions
+                await self._apply(connection, [f"DROP {what} {identifier(role)};" for what in ("OWNED BY", "ROLE")])
+                await _rows(connection, "COMMIT")
+            await self._remove_rules(connection, role)
+            return use is not None
+
+    async def _revoke_all(self, primary: ExistingPrimary, database: str) -> None:
+        """Take back the role's rights in another database, such as those of `allow_lookup`. It owns nothing there."""
+        async with self._session(primary, database) as connection:
+            self._note(f"in database {database}:")
+            await self._apply(connection, [f"DROP OWNED BY {identifier(primary.role)};"])
+
+    async def _remove_rules(self, connection: _Connection, role: str) -> None:
+        if not (rules := await _rows(connection, _OWN_RULES, role)):
+            return
+        if manager := await _manager(connection):
+            self._note(f"{manager.tool} owns pg_hba.conf: delete the lines of the role {role} in its configuration")
+            return
+        file, numbers = rules[0]["file"], [rule["line_number"] for rule in rules]
+        self._note(f"{file}: deleting the lines of {role}: {', '.join(map(str, numbers))}")
+        script = ";".join(rf"{number}{{/\\$/!d;}}" for number in numbers)  # half of a continued line is invalid
+        command = _rewrite_command(file, f"sed {shlex.quote(script)}")
+        await _rows(connection, sql.SQL("COPY (SELECT WHERE false) TO PROGRAM {}").format(command))
+        await self._apply(connection, [RELOAD])
+
+    async def _until_false(self, connection: _Connection, column: str, query: str, name: str) -> dict[str, Any] | None:
+        """Return the query's row, once the column is false or after some seconds: a stopped process leaves slowly."""
+        for _ in range(_RELOAD_POLLS):
+            rows = await _rows(connection, query, name)
+            if not rows or not rows[0][column]:
+                break
+            await self._clock.sleep(_POLL_S)
+        return rows[0] if rows else None
+
+    async def _set(self, connection: _Connection, changes: dict[str, str]) -> None:
+        """Returns when the server uses the values. Raises Refused."""
+        await self._apply(connection, setting_statements(changes))
+        wanted = changes.get("synchronous_standby_names")
+        for _ in range(_RELOAD_POLLS):
+            if wanted is None or (await _commits(connection)).names == wanted:
+                return
+            await self._clock.sleep(_POLL_S)
+        raise Refused(
+            "the primary does not use the new synchronous_standby_names",
+            hint=f"set it to {wanted!r} on PostgreSQL's command line, or in the tool that manages the server",
+        )
+
+    async def _apply(self, connection: _Connection, statements: Sequence[str]) -> None:
+        for statement in statements:
+            self._note(statement)
+            await _rows(connection, statement)
+
+    @asynccontextmanager
+    async def _session(self, primary: ExistingPrimary, database: str = "") -> AsyncIterator[_Connection]:
+        try:
+            peer = self._peer(primary, database)
+            connection: _Connection = (
+                await asyncio.to_thread(self._by_password, primary, database) if peer is None else peer
+            )
+        except psycopg.Error as error:
+            raise Unavailable(
+                f"cannot log in to the primary as {self.name}: {one_line(str(error))}",
+                hint="name a superuser with --admin, and set PGPASSWORD. If pg_hba.conf has `peer` for it, root on the "
+                f"primary's host can name the folder of the server's socket: --admin 'host=/FOLDER user={self.name}'",
+            ) from None
+        try:
+            if connection.info.parameter_status("is_superuser") != "on":
+                raise Refused(f"{self.name} is not a superuser", hint="name one: --admin postgres")
+            await _rows(connection, _SESSION)
+            yield connection
+        except psycopg.Error as error:
+            text = "; ".join(filter(None, (error.diag.message_primary or str(error), error.diag.message_detail)))
+            raise Refused(
+                f"the primary refused a change: {one_line(text)}", hint="make the change that is shown above yourself"
+            ) from None
+        finally:
+            connection.close()
+
+    def _connect(self, primary: ExistingPrimary) -> _Connection:
+        return self._peer(primary) or self._by_password(primary)
+
+    def _parameters(self, primary: ExistingPrimary) -> dict[str, str]:
+        shared = {name: value for name, value in primary.parameters.items() if name not in _OWN_LOGIN}
+        given = {name: str(value) for name, value in self._given.items()}
+        merged = shared | given | {"user": self.name, "application_name": "threefold administrator"}
+        if "host" in given and "," not in given["host"] and "," in merged.get("port", ""):
+            merged["port"] = _port_of(given["host"], shared)
+        return merged
+
+    def _by_password(self, primary: ExistingPrimary, database: str = "") -> _Connection:
+        password = {"password": self.password} if self.password else {}
+        return _open_first(self._parameters(primary) | password, self._databases(primary, database))
+
+    def _databases(self, primary: ExistingPrimary, database: str) -> list[str]:
+        """List the databases to try: the one that the caller or --admin names, or else all that are likely to exist."""
+        if named := database or self._given.get("dbname"):
+            return [str(named)]
+        return list(dict.fromkeys((maintenance.DATABASE, primary.database, maintenance.TEMPLATE)))
+
+    def _peer(self, primary: ExistingPrimary, database: str = "") -> _Connection | None:
+        """Log in as the system user of the role's name, as `sudo -u postgres psql` does. None if that is impossible.
+
+        Call it from the event loop's thread: no child process may start while this process has the other user's id.
+        """
+        parameters = self._parameters(primary)
+        host = parameters.pop("hostaddr", "") or parameters.get("host", "")
+        folder, port = host, parameters.get("port", "5432")
+        if host in _THIS_HOST:
+            folder = _SOCKET_DIR
+            if found := _socket_folder(port):
+                folder, parameters["requirepeer"] = found, self.name  # any user may write in a folder such as /tmp
+        if not folder.startswith("/") or not Path(folder, f".s.PGSQL.{port}").exists():
+            return None
+        own = os.geteuid()
+        with suppress(KeyError, PermissionError, psycopg.Error):
+            os.seteuid(pwd.getpwnam(self.name).pw_uid)
+            try:
+                return _open_first(parameters | {"host": folder}, self._databases(primary, database))
+            finally:
+                os.seteuid(own)
+        return None
+
+
+def _port_of(host: str, parameters: dict[str, str]) -> str:
+    """The port of one host in a connection string with several; the first port for another host."""
+    ports = parameters.get("port", "").split(",")
+    return next(
+        (port for each, port in zip(parameters.get("host", "").split(","), ports, strict=False) if each == host),
+        ports[0],
+    )
+
+
+def _socket_folder(port: str) -> str:
+    """The folder of this port's socket; "" if it is the usual one, or unless this host has exactly one."""
+    name = f".s.PGSQL.{port}"
+    with suppress(OSError):
+        lines = os.fsdecode(Path("/proc/net/unix").read_bytes()).splitlines()
+        paths = {Path(line.split(None, 7)[-1]) for line in lines if line.endswith(f"/{name}")}
+        folders = [str(each.parent) for each in paths if each.is_absolute()]
+        if len(folders) == 1 and not Path(_SOCKET_DIR, name).exists():
+            return folders[0]
+    return ""
+
+
+def _open_first(parameters: dict[str, str], databases: Sequence[str]) -> _Connection:
+    """Log in to the first of these databases that admits the login. Raises psycopg.Error."""
+    errors = []
+    for database in databases:
+        try:
+            return _open(parameters | {"dbname": database})
+        except psycopg.Error as error:
+            if not maintenance.may_depend_on_database(error):
+                raise
+            errors.append(error)
+    raise next((error for error in errors if "password" in str(error)), errors[0])
+
+
+def _open(parameters: dict[str, str]) -> _Connection:
+    dsn = login_dsn(checked_conninfo("", **parameters))
+    return with_text(psycopg.connect(dsn, autocommit=True, row_factory=dict_row))
+
+
+async def _rows(connection: _Connection, query: str | sql.Composed, *values: object) -> list[dict[str, Any]]:
+    def run() -> list[dict[str, Any]]:
+        cursor = connection.execute(query.encode() if isinstance(query, str) else query, values or None)
+        return cursor.fetchall() if cursor.description else []
+
+    return await asyncio.to_thread(run)
+
+
+async def _set_password(connection: _Connection, primary: ExistingPrimary) -> None:
+    if password := primary.parameters.get("password"):
+        verifier = connection.pgconn.encrypt_password(password.encode(), b"", b"scram-sha-256").decode()
+        await _rows(connection, sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(primary.role), verifier))
+
+
+async def _rights(connection: _Connection, primary: ExistingPrimary) -> Rights:
+    """Read the role's rights. None is missing in template1, because each new database would inherit a grant."""
+    found = await _rows(connection, RIGHTS, primary.database, primary.role)
+    rights = Rights(True, **found[0]) if found else Rights()
+    return replace(rights, reads_rules=True) if connection.info.dbname == maintenance.TEMPLATE else rights
+
+
+async def _commits(connection: _Connection) -> Commits:
+    return commits_of((await _rows(connection, COMMITS))[0])
+
+
+async def _manager(connection: _Connection) -> Manager | None:
+    return recognise((await _rows(connection, SIGNS_QUERY))[0])
+
+
+def _rewrite_command(file: str, program: str) -> str:
+    """A shell command for the primary's host, which replaces a file by the output of ``program FILE``.
+
+    It does so atomically, so a full disk cannot truncate the file.
+    """
+    return (
+        f'f=$(readlink -f {shlex.quote(file)}) && n="$f.threefold-new" && cp -p "$f" "$n" && '
+        f'{program} "$f" > "$n" && sync "$n" && mv "$n" "$f" || {{ rm -f "$n"; exit 1; }}'
+    )

@@ -1,0 +1,105 @@
+"""Reads a few rows of the application, for the comparison with a folder (lookup.py). It changes nothing."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import psycopg
+
+from threefold.host.init.for_database.lookup import Lookup
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.network.deadline import deadline
+from threefold.postgres import server_errors
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.sql import read_only_session
+from threefold.protect.files.rows.references import Reference, batches, normalised, read_only
+
+_SAMPLE_ROWS: Final = 200
+_TIMEOUT_S: Final = 12
+_STATEMENT_MS: Final = 5000  # otherwise the server goes on with a query after its connection has ended
+_MIN_SHARE: Final = 0.9  # of a column's values that name a file; a few files can have been lost long ago
+_TEXT_COLUMNS: Final = """
+SELECT c.oid::regclass::text AS name, array_agg(quote_ident(attname) ORDER BY attnum) AS columns
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
+WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p' AND nspname !~ '^(pg_|information_schema$)'
+  AND attnum > 0 AND NOT attisdropped AND atttypid IN ('varchar'::regtype, 'text'::regtype)
+  AND has_table_privilege(c.oid, 'SELECT')
+GROUP BY 1 ORDER BY 1"""
+
+
+async def references(dsn: str, database: str, name: str, query: str, below: Sequence[bytes] = ()) -> list[Reference]:
+    """Read the first and the last rows of a reference query as a drill does; with ``below``, those of each such path.
+
+    Raises Refused if the query is wrong, BadInput if it is denied, Unavailable if it is too slow.
+    """
+    conninfo = checked_conninfo(
+        await primary_dsn(dsn), dbname=database, application_name="threefold init", connect_timeout=str(_TIMEOUT_S)
+    )
+    found: list[Reference] = []
+    try:
+        async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None) as link:
+            with deadline(link.pgconn.socket, _TIMEOUT_S):
+                async with read_only(link, name):
+                    await link.execute("SET LOCAL search_path = pg_catalog")
+                    await link.execute(f"SET LOCAL statement_timeout = {_STATEMENT_MS}")
+                    rows = await normalised(link, name, query)
+                    for each in _selections(rows, below):
+                        found += await _rows_of(link, each, is_needed=not found)
+    except psycopg.Error as error:
+        raise server_errors.of_connection(error) from None
+    except TimeoutError:
+        raise Unavailable(f"the database did not answer within {_TIMEOUT_S} s") from None
+    except BadInput as error:
+        if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
+            raise
+        raise Refused(error.message) from None
+    return list(dict.fromkeys(found))
+
+
+async def _rows_of(link: psycopg.AsyncConnection[Any], selection: str, *, is_needed: bool) -> list[Reference]:
+    """Read one sample. On a large table, one that is not needed is left out when it takes too long."""
+    with suppress(*() if is_needed else [psycopg.errors.QueryCanceled]):
+        async with link.transaction():
+            return [row async for batch in batches(link, f"{selection} LIMIT {_SAMPLE_ROWS}") for row in batch]
+    return []
+
+
+def _selections(rows: str, below: Sequence[bytes]) -> list[str]:
+    """The last rows are often the newest, and show whether the application still uses the folder."""
+    if not below:
+        return [rows, f"{rows} OFFSET (SELECT greatest(count(*) - {_SAMPLE_ROWS}, 0) FROM ({rows}) r)"]  # noqa: S608
+    starts = (f"decode('{(each + b'/').hex()}', 'hex')" for each in below)
+    return [f"SELECT * FROM ({rows}) r WHERE position({each} IN path || '/'::bytea) = 1" for each in starts]  # noqa: S608
+
+
+async def rows_elsewhere(dsn: str, database: str, query: str) -> dict[str, int]:
+    """Count the rows whose files are in no folder, by their place. Raises ThreefoldError."""
+    async with read_only_session(dsn, dbname=database, application_name="threefold init") as sql:
+        return {str(row["place"]): row["rows"] for row in await sql.rows(query.replace("%", "%%")) if row["rows"]}
+
+
+async def file_columns(dsn: str, database: str, lookup: Lookup) -> list[tuple[str, str]]:
+    """The tables and text columns, quoted, whose values name files in the folder. Raises ThreefoldError."""
+    found = []
+    async with read_only_session(dsn, dbname=database, application_name="threefold init") as sql:
+        for table in await sql.rows(_TEXT_COLUMNS):
+            values = ", ".join(f"left({column}, 1024)" for column in table["columns"])
+            query = f"SELECT ARRAY[{values}] AS texts FROM {table['name']} LIMIT {_SAMPLE_ROWS}"  # noqa: S608
+            with suppress(BadInput, Refused):  # denied, or just dropped
+                rows = await sql.rows(query.replace("%", "%%"))
+                for number, column in enumerate(table["columns"]):
+                    texts = (text for row in rows if isinstance(text := row["texts"][number], str) and text)
+                    named = [Reference(os.fsencode(each)) for each in texts]
+                    if named and lookup.count_present(named) >= _MIN_SHARE * len(named):
+                        found.append((table["name"], column))
+    return found
+
+
+def query_of(columns: list[tuple[str, str]]) -> str:
+    """A reference query for the result of `file_columns`."""
+    selects = (f"SELECT {column} AS path FROM {table} WHERE {column} <> ''" for table, column in columns)  # noqa: S608
+    return "\nUNION ALL ".join(selects)

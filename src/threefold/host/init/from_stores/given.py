@@ -1,0 +1,232 @@
+"""Reads the values of ``--store`` for `init --from-stores`, and runs a storage server for each one that is a folder."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import socket
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote
+
+from threefold.host.init.create import BUCKET, STORES, free_ports
+from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.for_database.sftp import sftp_store
+from threefold.host.init.for_database.sftp_url import names_sftp
+from threefold.host.init.for_database.stores import bucket_of
+from threefold.kernel import local_files
+from threefold.kernel.clock import Clock
+from threefold.kernel.disk import secret_file
+from threefold.kernel.errors import BadInput
+from threefold.kernel.parsing import text_file
+from threefold.kernel.process.child_process import python_command, start_child
+from threefold.settings.no_credentials import variables_of
+from threefold.settings.sections.store import Store
+from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.environment import IDENTITY
+
+_MAX_STORES: Final = 4  # during a replacement
+_NAME_IN_QUERY: Final = re.compile(r"(?<=[?&])name=([^&]*)&?")
+_START_TIMEOUT_S: Final = 120.0
+_POLL_S: Final = 0.05
+
+
+@dataclass(frozen=True, slots=True)
+class GivenStore:
+    """One value of ``--store``. Its name in ``store`` is provisional, unless it ``is_named`` in the URL.
+
+    ``key_id`` and ``secret`` are None for the machine's own identity, and where ``lacks_key``. For SFTP, ``secret`` is
+    the private key or the password.
+    """
+
+    store: Store
+    is_named: bool = False
+    key_id: str | None = field(default=None, repr=False)
+    secret: str | None = field(default=None, repr=False)
+    lacks_key: bool = False
+    key_passphrase: str | None = field(default=None, repr=False)
+    as_of: datetime | None = None
+
+    @property
+    def name(self) -> str:
+        return self.store.name
+
+    @property
+    def address(self) -> str:
+        store = self.store
+        return str(store.folder) if store.folder else " at ".join(filter(None, (store.url, store.endpoint)))
+
+    def config(self, system: str = "") -> StoreConfig:
+        store = self.store
+        return StoreConfig(
+            name=store.name,
+            url=f"{store.url.rstrip('/')}/{system}".rstrip("/"),
+            endpoint=store.endpoint,
+            access_key_id=self.key_id,
+            secret_access_key=self.secret,
+            key_passphrase=self.key_passphrase,
+            host_key=store.host_key,
+            region=store.region,
+            ca_file=store.ca_file,
+            allow_http=store.allow_http,
+            as_of=self.as_of,
+        )
+
+    def changed(self, **values: object) -> GivenStore:
+        return replace(self, store=self.store.model_copy(update=values))
+
+
+class _AboutStore(Dialogue):
+    """Asks about a store by its address, because a name by position may not be its real one."""
+
+    def __init__(self, dialogue: Dialogue, name: str, text: str, *, is_named: bool) -> None:
+        endpoint = "".join(f" at {unquote(each)}" for each in re.findall(r"[?&]endpoint=([^&]+)", text))
+        self._dialogue, self._name, self._has_endpoint = dialogue, name, bool(endpoint)
+        self._heading = f"Store {f'{name}, ' if is_named else ''}{text.partition('?')[0]}{endpoint}"
+        self.interactive = dialogue.interactive
+
+    def say(self, text: str) -> None:
+        self._dialogue.say(text)
+
+    def ask(self, question: str, *, secret: bool = False) -> str:
+        if self._heading:
+            self._dialogue.say(self._heading)
+            self._heading = ""
+        question = question.replace("this machine's identity", "none") if self._has_endpoint else question
+        return self._dialogue.ask(f"  {question.removeprefix(f'{self._name}: ')}", secret=secret)
+
+
+def given_stores(texts: Sequence[str], dialogue: Dialogue) -> list[GivenStore]:
+    """Read the stores and their keys. A terminal is asked for what is missing. Raises BadInput."""
+    texts = [text.strip() for text in texts] or _asked(dialogue)
+    if not 0 < len(texts) <= _MAX_STORES or not all(texts):
+        raise BadInput(
+            f"--from-stores needs the addresses of two or three stores, not {len(list(filter(None, texts)))}",
+            hint="add --store URL for each, as on the recovery sheet",
+        )
+    named = [match[1] if (match := _NAME_IN_QUERY.search(text)) else "" for text in texts]
+    if len(set(filter(None, named))) < len(list(filter(None, named))):
+        raise BadInput("two stores have the same name", hint="give each store once")
+    unused = iter(_default_names(named))
+    ports = free_ports(len(texts))  # for the folders; separate calls could give one port twice
+    return [
+        _given(name or next(unused), _NAME_IN_QUERY.sub("", text), dialogue, port, is_named=bool(name))
+        for name, text, port in zip(named, texts, ports, strict=True)
+    ]
+
+
+def _asked(dialogue: Dialogue) -> list[str]:
+    dialogue.say(
+        "A store is s3://BUCKET/PREFIX, gs://..., az://..., sftp://USER@HOST/PATH or a folder. Two are enough."
+    )
+    texts: list[str] = []
+    while len(texts) < len(STORES) and (text := dialogue.ask(f"Store {len(texts) + 1} [no further one]")):
+        texts.append(text)
+    return texts
+
+
+def _default_names(named: Sequence[str]) -> list[str]:
+    """Name the other stores by position. If exactly their number of keys is set, such as S2's and S3's, use those."""
+    free = [name for name in (*STORES, "S4") if name not in named]
+    with_key = [name for name in free if any(map(os.environ.get, variables_of(name)))]
+    return with_key if len(with_key) == named.count("") else free
+
+
+def _given(name: str, text: str, dialogue: Dialogue, port: int, *, is_named: bool) -> GivenStore:
+    if names_sftp(text):
+        return _sftp(name, text, _AboutStore(dialogue, name, text, is_named=is_named), is_named=is_named)
+    if "://" not in text:
+        return _disk(name, text, port)
+    bucket = bucket_of(name, text, _AboutStore(dialogue, name, text, is_named=is_named))
+    store = bucket.store
+    key_id = _value(store.access_key_id, bucket.secrets)
+    secret = _value(store.secret_access_key, bucket.secrets)
+    # A server of another vendor does not know this machine's identity.
+    has_identity = store.endpoint is None or not IDENTITY[store.url.partition(":")[0]].isdisjoint(os.environ)
+    return GivenStore(store, is_named, key_id, secret, lacks_key=secret is None and not has_identity)
+
+
+def _sftp(name: str, text: str, dialogue: Dialogue, *, is_named: bool) -> GivenStore:
+    store, files = sftp_store(name, text, dialogue, needs_login=False)
+    secret = _value(store.secret, files) or None
+    passphrase = _value(store.key_passphrase, files)
+    return GivenStore(store, is_named, secret=secret, lacks_key=secret is None, key_passphrase=passphrase)
+
+
+def _value(reference: str | None, files: Mapping[str, str]) -> str | None:
+    """Read a secret. ``files``: those that are not in secrets/ yet, by their names."""
+    if reference is None:
+        return None
+    if (file := reference.removeprefix(local_files.SECRET_PREFIX)) in files:
+        return files[file]
+    kind, _, rest = reference.partition(":")
+    if kind == "file":
+        return text_file.stripped(text_file.decode(secret_file.read(Path(rest)), reference))
+    if not os.environ.get(rest):
+        raise BadInput(f"the environment variable {rest} is not set", hint="a value of --store refers to it")
+    return text_file.stripped(os.environ[rest])
+
+
+def _disk(name: str, text: str, port: int) -> GivenStore:
+    """A storage server gets its key at its start, so a disk needs none: it gets a new one."""
+    if text.partition(":")[0].lower() in IDENTITY:
+        raise BadInput(f"invalid URL of store {name}", hint="write s3://BUCKET/PREFIX, gs://... or az://...")
+    folder = Path(text).expanduser().resolve()
+    try:
+        is_store = (folder / "journal").is_dir()
+    except OSError as error:
+        raise text_file.cannot_read(folder, error, "run the command as the owner of that folder") from None
+    store = Store(name=name, url=f"s3://{BUCKET}", endpoint=f"http://127.0.0.1:{port}", folder=folder)
+    return GivenStore(store, False, secrets.token_hex(10), secrets.token_urlsafe(32), lacks_key=not is_store)
+
+
+@asynccontextmanager
+async def serving_disks(stores: Sequence[GivenStore], clock: Clock) -> AsyncIterator[None]:
+    """Run a storage server on each folder until the block ends. Raises BadInput."""
+    async with AsyncExitStack() as servers:
+        for each in stores:
+            if each.store.folder is not None and not each.lacks_key:
+                await servers.enter_async_context(_server(each, clock))
+        yield
+
+
+@asynccontextmanager
+async def _server(given: GivenStore, clock: Clock) -> AsyncIterator[None]:
+    address = (given.store.endpoint or "").removeprefix("http://")
+    command = python_command("threefold", "storage", "serve", "--data", given.address, "--listen", address)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("THREEFOLD_")} | {
+        "THREEFOLD_STORAGE_ACCESS_KEY_ID": given.key_id or "",
+        "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": given.secret or "",
+        "THREEFOLD_METRICS_LISTEN": "off",
+    }
+    with (
+        tempfile.TemporaryFile("w+") as log,
+        start_child(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as server,
+    ):
+        try:
+            deadline = clock.monotonic() + _START_TIMEOUT_S
+            while not _accepts(address):
+                if server.poll() is not None or clock.monotonic() > deadline:
+                    log.seek(0)
+                    raise BadInput(
+                        f"cannot serve the store in {given.address}: {' '.join(log.read().split())[-300:]}",
+                        hint="if a server runs on that folder, give its URL instead: "
+                        f"s3://{BUCKET}?endpoint=http://HOST:PORT",
+                    )
+                await clock.sleep(_POLL_S)
+            yield
+        finally:
+            server.terminate()
+
+
+def _accepts(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0

@@ -1,0 +1,218 @@
+"""Reads what the given stores know about a system: its keys, its settings, and what the log says without them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from psycopg.conninfo import make_conninfo
+
+from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.host.init.from_stores.given import GivenStore
+from threefold.host.init.from_stores.system_choice import unreadable, why_unused
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.crypto.hardening import keep_out_of_dumps
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
+from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.majority import QUORUM
+from threefold.recover.before.find_systems import holds_system
+from threefold.recover.sheet.recovery_sheet import facts_of_snapshot
+from threefold.recover.sheet.server import ServerFacts
+from threefold.settings.home import REPLICATION_USER
+from threefold.settings.sections.toml_tables import Tables
+from threefold.settings.stored_settings import NewestSettings, StoredSettings, read_newest
+from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.keys.unwrap import unwrap_from_stores
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import find_announcement
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.store_status import Format, classify_stores
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.observed import ObservedStore
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.patience import line_timeout
+from threefold.storage.stores.store import ObjectStore, Unknown
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.server_record import ServerRecord
+
+_JOURNAL_TIMEOUT_S: Final = 15.0
+_UNKNOWN_RETENTION: Final = "3650d"  # with the default, the next prune could delete what the lost settings kept
+
+
+@dataclass(frozen=True, slots=True)
+class Promotion:
+    """The last switch that made another server the primary."""
+
+    number: int
+    site: str
+    dsn: str
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """What the stores say about a system, from which its folder can be set up again.
+
+    ``settings.number`` is 0 if the stores have no settings: the tables are then made from the log. ``formats`` covers
+    the stores that answer and have the log, by their given names. ``promotion`` is None until `with_last_switch`.
+    ``sources`` gives the path from which each set of files was last stored, if it was read.
+    """
+
+    keyring: Keyring = field(repr=False)
+    settings: StoredSettings
+    formats: Mapping[str, Format]
+    answering: tuple[str, ...]
+    membership: Membership
+    facts: ServerFacts
+    promotion: Promotion | None
+    sources: Mapping[str, str]
+    warnings: tuple[str, ...]
+
+
+async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[], Opener], clock: Clock) -> Reading:
+    """Open the keys with the passphrase or the shares, and read the system. Raises ThreefoldError."""
+    async with AsyncExitStack() as closing:
+        opened = _opened([each for each in given if not each.lacks_key], name, closing)
+        answers = dict(zip(opened, await asyncio.gather(*map(holds_system, opened.values())), strict=True))
+        stores = {each: opened[each] for each, answer in answers.items() if answer is True}
+        warnings = [_unusable(each, answers.get(each.name), name) for each in given if each.name not in stores]
+        if not stores:
+            raise Unavailable("; ".join(warnings), hint="run the command again when a store answers")
+        keep_out_of_dumps()
+        keyring = await unwrap_from_stores(stores, clock, opener())
+        newest = await read_newest(stores, keyring, name)
+        addresses = {each.name: each.address for each in given}
+        warnings += _doubts(newest, [each for each in stores if each not in newest.silent], addresses)
+        vault = Vault(stores, keyring, clock)
+        sources = {} if newest.settings else await _sources(stores, keyring, clock, warnings)
+        settings = newest.settings or StoredSettings(name, await _tables_of_log(vault, sources))
+        bodies = await asyncio.gather(*(store.read(object_keys.FORMAT) for store in stores.values()))
+        return Reading(
+            keyring,
+            settings,
+            classify_stores(dict(zip(stores, bodies, strict=True))).members,
+            tuple(stores),
+            await _membership(stores, keyring),
+            await facts_of_snapshot(vault, settings.superuser),
+            None,
+            sources,
+            tuple(warnings),
+        )
+
+
+async def with_last_switch(reading: Reading, voters: Sequence[GivenStore], clock: Clock) -> Reading:
+    """Add the last fail-over, and the paths of the files at its site.
+
+    ``voters``: the given stores that vote today. A store that was replaced knows no later switch.
+    """
+    async with AsyncExitStack() as closing:
+        stores, warnings = _opened(voters, reading.settings.system, closing), list(reading.warnings)
+        promotion, sources = await _promotion(stores, reading, clock, warnings), reading.sources
+        if promotion and not sources:
+            sources = await _sources(stores, reading.keyring, clock, warnings)
+        return replace(reading, promotion=promotion, sources=sources, warnings=tuple(dict.fromkeys(warnings)))
+
+
+def _opened(given: Sequence[GivenStore], system: str, closing: AsyncExitStack) -> dict[str, ObjectStore]:
+    health = HealthBook(each.name for each in given)
+    opened: dict[str, ObjectStore] = {
+        each.name: ObservedStore(open_store(each.config(system)), SystemClock(), health) for each in given
+    }
+    for store in opened.values():
+        closing.push_async_callback(store.close)
+    return opened
+
+
+def _unusable(given: GivenStore, answer: bool | Unknown | None, system: str) -> str:
+    if answer is None:
+        return why_unused(given)
+    if isinstance(answer, Unknown):
+        return f"{unreadable(given, answer)}; what it holds is unknown"
+    return f"{given.address} answers, but does not have {system}: check its prefix"
+
+
+def _doubts(newest: NewestSettings, answering: Sequence[str], addresses: Mapping[str, str]) -> list[str]:
+    """Say why the settings may be outdated. Raises Unavailable if it is unknown whether there are any."""
+    if newest.settings is None and newest.silent:
+        raise Unavailable(
+            f"cannot read the settings from {' and '.join(addresses[each] for each in newest.silent)}",
+            hint="run the command again, or leave that store out",
+        )
+    doubts = [f"{addresses[each]} lacks the newest settings; another store has them" for each in newest.behind]
+    doubts += [
+        f"{addresses[each]} has an object that claims to be newer settings, and is damaged or forged; it is ignored"
+        for each in newest.damaged
+    ]
+    if len(answering) < QUORUM:
+        doubts.append("only one store was read, so newer settings and the last commits may be on the other two")
+    return doubts
+
+
+async def _membership(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Membership:
+    """The newest membership that any of the stores announces; one store is enough."""
+    now = INITIAL_MEMBERSHIP
+    while True:
+        key = object_keys.announcement_key(now.generation + 1)
+        found = find_announcement(await asyncio.gather(*(each.read(key) for each in stores.values())), key, keyring)
+        if found is None:
+            return now
+        now = found
+
+
+async def _promotion(
+    stores: Mapping[str, ObjectStore], reading: Reading, clock: Clock, warnings: list[str]
+) -> Promotion | None:
+    """Read the last fail-over. Adds a warning if there may have been one: its journal needs two stores."""
+    listings = await asyncio.gather(*(store.list("switches", limit=1) for store in stores.values()))
+    if not any(isinstance(page, Unknown) or page.objects for page in listings):
+        return None
+    if len(stores) >= QUORUM:
+        journal = SwitchJournal(stores, reading.keyring, clock, primary_site="primary", membership=reading.membership)
+        with suppress(ThreefoldError, TimeoutError):
+            async with line_timeout(_JOURNAL_TIMEOUT_S, requests=3):
+                switches = await journal.read()
+            last = next((each for each in reversed(switches.all) if each.took_over), None)
+            return Promotion(last.number, last.target, last.dsn or "") if last else None
+    warnings.append(
+        "the journal of switches was not read, so after a fail-over the folder names the wrong site; make it again "
+        "from two stores before `threefold up`"
+    )
+    return None
+
+
+async def _sources(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, warnings: list[str]
+) -> dict[str, str]:
+    """Read the path of each stored set. Raises Unavailable."""
+    found = {}
+    for name in await stored_sets(stores, clock):
+        catalogue = Catalogue(SetStores(stores, keyring, clock, name), chunks=False)
+        try:
+            await catalogue.load()
+            found[name] = catalogue.source
+        except (Damaged, NotFound, BadInput) as error:
+            warnings.append(f"the path of the files {name} is unknown; add them to [[files]] ({error.message})")
+        finally:
+            catalogue.close()
+    return {name: source for name, source in found.items() if source}
+
+
+async def _tables_of_log(vault: Vault, sources: Mapping[str, str]) -> Tables:
+    """Make settings from what the log of an earlier release says. It does not name the primary's host."""
+    record = ServerRecord()
+    for summary in (await vault.catalogue()).summaries[-1:]:
+        with suppress(Damaged, NotFound):
+            record = (await vault.any_revision(summary.id)).server or record
+    databases = [each.name for each in record.databases]
+    dsn = make_conninfo(
+        host="127.0.0.1",
+        port=record.value("port") or 5432,
+        user=record.role or REPLICATION_USER,
+        dbname="postgres" if "postgres" in databases or not databases else databases[0],
+    )
+    files = [{"name": name, "path": path} for name, path in sources.items()]
+    return {"system": {"dsn": dsn}, "retention": {"pitr": _UNKNOWN_RETENTION}} | ({"files": files} if files else {})

@@ -1,0 +1,141 @@
+"""The steps of `threefold up` in their order, for a PostgreSQL in the folder and for an existing one.
+
+`bring_up` is the only flow. What differs between the two kinds of primary is behind `PrimarySteps`, which
+cli/up/own_primary.py and cli/up/existing.py implement, because they also tell the user about it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Protocol
+
+from threefold.features.crm_plugin import INSTALL_HINT, runs_crm
+from threefold.health.status.setup_list import SetupItem
+from threefold.host.up.file_agents import agent_names, local_agents, local_paths, unasked_agents
+from threefold.host.up.restarts import RestartCallbacks, beside
+from threefold.host.up.schedule import Schedule
+from threefold.host.up.stack import Stack
+from threefold.host.up.up_lock import up_is_service
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import NotFound
+from threefold.kernel.output.notes import Detail
+from threefold.kernel.process.planned import SetUpMark
+from threefold.kernel.process.tasks import cancel_and_wait
+
+
+class PrimarySteps(Protocol):
+    """The steps of `bring_up` that depend on the kind of primary."""
+
+    def announce_stores(self, stack: Stack) -> None:
+        """Say which storage servers start now."""
+
+    async def reach(self, stack: Stack) -> None:
+        """Make the primary usable: recover a lost one, or wait for an existing one and prepare its role."""
+
+    async def protect(self, stack: Stack) -> None:
+        """Start the DRaaS server and the files agents, and return when the DRaaS server receives the WAL."""
+
+    async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
+        """Take a snapshot if a recovery would have none to begin with."""
+
+    async def start_application(self, stack: Stack) -> None:
+        """Start what needs a protected database and does not run yet, such as the included CRM."""
+
+    async def finish(self, stack: Stack, due: dict[str, datetime]) -> list[SetupItem]:
+        """Take the last steps and print the state. Returns what the system needs before it can be left alone."""
+
+    async def watch(self, stack: Stack) -> None:
+        """Run until cancelled, or raise Unavailable when `up` has to end."""
+
+
+async def bring_up(
+    stack: Stack,
+    primary: PrimarySteps,
+    reports: RestartCallbacks,
+    *,
+    new_store: str | None,
+    offer_services: Callable[[list[SetupItem]], Coroutine[Any, Any, None]] | None = None,
+    shrink: Callable[[Stack, Schedule], Coroutine[Any, Any, None]] | None = None,
+) -> None:
+    """Start all servers of a folder, and then run the regular jobs until this is cancelled.
+
+    ``new_store`` names a local store that has lost its disk. ``shrink`` continues in a smaller program.
+    """
+    primary.announce_stores(stack)
+    await stack.start_stores(but=new_store)
+    stack.restart_stores(reports)
+    await primary.reach(stack)
+    if new_store is not None:  # only now: a recovery must not read an empty store
+        await _begin_store(stack, new_store, reports)
+    settings = stack.home.settings
+    if settings.crm is not None and not runs_crm(settings):
+        reports.warn(
+            f"the settings have [crm], but the CRM is not installed, so it is not started (hint: {INSTALL_HINT})"
+        )
+    SetUpMark(stack.home.folder, SystemClock()).begin()
+    await primary.protect(stack)
+    schedule = None
+    if not (up_is_service() and stack.home.owns_primary):  # the services have timers
+        schedule = Schedule(stack.home.schedule_file, settings.system.name, SystemClock(), reports)
+    await primary.take_first_snapshot(stack, schedule)
+    await primary.start_application(stack)
+    background = []
+    try:
+        if schedule:
+            background.append(beside(schedule.run(stack.run_job), "the regular jobs", reports))
+        missing = await primary.finish(stack, schedule.due if schedule else {})
+        if offer_services:
+            background.append(beside(offer_services(missing), "the installation of the services", reports))
+            if shrink and schedule:
+                await asyncio.wait(background[-1:])  # a question or an installation needs this program
+                background.append(beside(shrink(stack, schedule), "the release of unused memory", reports))
+        await primary.watch(stack)
+    finally:
+        await cancel_and_wait(*background)
+
+
+async def snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], int | None]:
+    """List the snapshots, and find the current timeline. `list` waits for stores that are too slow for `status`."""
+    status = await stack.run("status")
+    if status["trouble"]:
+        with suppress(NotFound):  # neither a log nor a snapshot
+            status |= await stack.run("list")
+    # A beacon can be outdated, and the log can lack its first entry on a new timeline.
+    timelines = [each["timeline"] for each in (status["leader"], status["log"]) if each]
+    return status["snapshots"], max(timelines, default=None)
+
+
+async def _begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> None:
+    is_empty = await stack.begin_store(name)
+    stack.restart_stores(reports)
+    reports.note(
+        f"{name} is empty: it is filled from the other stores, and then counts again"
+        if is_empty
+        else f"{name} still has its objects: nothing was changed"
+    )
+
+
+async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCallbacks) -> list[str]:
+    """Start the files agents of this host, and return their standby names. ``chosen``: the values of --agent."""
+    settings = stack.home.settings
+    here = local_agents(settings, chosen)
+    for name in agent_names(settings):
+        paths = ", ".join(map(str, local_paths(settings, name)))
+        if name in here:
+            reports.note(Detail(f"starting the files agent {name}"))
+        elif not chosen and name in unasked_agents(settings):
+            reports.warn(
+                f"the files agent {name} is not started here until one of its paths exists: {paths}. "
+                f"If another host has them, run there: threefold files run --standby {name}"
+            )
+            stack.start_agent_later(name, reports)
+        else:
+            reports.warn(
+                f"the files agent {name} is not started here. On the host that has {paths or 'its bucket'}, run: "
+                f"threefold files run --standby {name}. If that is this host, start `up` with --agent {name}"
+            )
+    await stack.start_agents(here, reports)
+    return here

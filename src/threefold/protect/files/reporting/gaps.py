@@ -1,0 +1,328 @@
+"""Describes the gaps in the protection of a set, for `threefold status` and for a later recovery. Pure.
+
+Both get their text from the same `Gap`, so they say the same. The agent's beacon has the present gaps as problems. The
+journal has each as a notice with its period.
+"""
+
+from __future__ import annotations
+
+import glob
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import groupby, islice
+from typing import Final, NamedTuple
+
+from threefold.kernel.output.words import plural
+from threefold.kernel.parsing.time_text import iso
+from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
+from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
+from threefold.storage.files.notices import Notice, NoticeKind, Volume
+from threefold.storage.files.objects import Entry, Summary
+from threefold.storage.files.version import shown, time_of
+from threefold.storage.quorum.parts import part_of
+
+_MAX_NOTICES: Final = 20  # of one kind at a time
+_MAX_NAMED: Final = 3
+_SQLITE_SIDE_FILE: Final = re.compile(r"(?<=[^/])-(wal|shm|journal)$")
+_PROBLEMS: Final = {
+    NoticeKind.MISSING: FilesProblemKind.ROOT_MISSING,
+    NoticeKind.MASS_CHANGE: FilesProblemKind.MASS_CHANGE,
+    NoticeKind.LINK: FilesProblemKind.LINK_OUT,
+    NoticeKind.OPEN: FilesProblemKind.OPEN_FILE,
+    NoticeKind.BUSY: FilesProblemKind.BUSY_FILE,
+    NoticeKind.UNWATCHED: FilesProblemKind.TOO_FEW_WATCHES,
+}
+
+
+class Missing(NamedTuple):
+    """A place of the set whose missing files are kept in the stores instead of being deleted (absence.py).
+
+    ``files`` counts them, ``first`` is one of them, and ``since_us`` is the start of the hold. ``is_absent`` says that
+    nothing at all is at the place's path.
+    """
+
+    path: bytes
+    files: int
+    first: bytes | None
+    since_us: int
+    is_absent: bool
+
+
+class MassChange(NamedTuple):
+    """Many files were deleted or rewritten from ``since_us`` on. ``found_us`` identifies the event."""
+
+    files: int
+    since_us: int
+    found_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """The facts about a set from which its gaps are derived.
+
+    ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
+    first write. ``deferred`` and ``awaited_busy`` are the busy files (busy.py).
+    """
+
+    volumes: tuple[Volume, ...] = ()
+    missing: tuple[Missing, ...] = ()
+    mass_change: MassChange | None = None
+    links: Mapping[bytes, bytes] = field(default_factory=dict)
+    still_open: Mapping[bytes, int] = field(default_factory=dict)
+    deferred: frozenset[bytes] = frozenset()
+    awaited_busy: frozenset[bytes] = frozenset()
+    is_scanned: bool = False
+    more_watches: str = ""  # how to get them, if commits do not wait for the folders that have none
+
+
+class Gap(NamedTuple):
+    """One limit of a set's protection, with the ``text`` and the ``hint`` for people.
+
+    ``key`` is the value of the setting `accept` that accepts it, or "" if it cannot be accepted. ``since_us`` is 0 if
+    it has just begun.
+    """
+
+    kind: NoticeKind
+    path: str
+    text: str
+    hint: str = ""
+    key: str = ""
+    since_us: int = 0
+
+
+class GapBook:
+    """Keeps the gaps of a set during one run, for the agent's beacon and for the journal.
+
+    ``accept`` is the setting that lists the accepted gaps. ``problems`` has the other gaps, which are reasons in the
+    state. ``accepted`` has a sentence for each kind of accepted gaps, and ``notes`` has advice.
+    """
+
+    def __init__(self, name: str, location: str, accept: Sequence[str], summary: Summary, run: int, line: int) -> None:
+        """Start the run ``run`` of the set ``name`` with the gaps that the journal's ``summary`` has as open."""
+        self.problems: tuple[FilesProblem, ...] = ()
+        self.accepted: tuple[str, ...] = ()
+        self.notes: tuple[str, ...] = ()
+        self._name = name
+        self._location = location
+        self._accept = accept
+        self._run, self._line = run, line
+        self._lasting = {(each.kind, each.path): each for each in summary.notices.values() if not each.until_us}
+        self._unsent: dict[object, Notice] = {}
+        self._sent_volumes = summary.volumes
+        self._observed: Observed | None = None
+
+    @property
+    def has_news(self) -> bool:
+        """Return whether the journal lacks a notice or a change of the volumes, so that an entry is needed."""
+        return bool(self._unsent) or (self._observed is not None and self._observed.volumes != self._sent_volumes)
+
+    def accepts(self, missing: Missing) -> bool:
+        """Return whether the settings accept that the missing files of this place count as deleted."""
+        return self._is_accepted(self._key(NoticeKind.MISSING, missing.path, missing.since_us))
+
+    def unseen(self, since_us: int, until_us: int) -> None:
+        """Record the period in which no agent watched the set, whose changes the first scan of this run finds."""
+        self._record(Notice(NoticeKind.UNSEEN, "", self._run, since_us, until_us, self._line))
+
+    def update(self, observed: Observed, began_us: int, now_us: int) -> None:
+        """Derive the gaps from the set's present state, and update the beacon's sentences and the journal's notices.
+
+        ``began_us`` is the time of the changes that have led to this state, at which a new gap begins.
+        """
+        if observed == self._observed:
+            return
+        self._observed, noticed, problems, accepted = observed, list[Gap](), [], []
+        for kind, of_kind in groupby(self._gaps(observed), lambda gap: gap.kind):
+            gaps = list(of_kind)
+            left = [each for each in gaps if each.key and self._is_accepted(each.key)]
+            keys = {each.key for each in left}
+            reasons = [each for each in gaps if each.key not in keys]
+            noticed += _limited([*reasons, *left])
+            accepted += [_summary(left)] if left else []
+            if reasons and kind in _PROBLEMS:
+                problems.append(FilesProblem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
+        self.problems, self.accepted, self.notes = tuple(problems), tuple(accepted), _advice(observed.awaited_busy)
+        self._keep_lasting(noticed, began_us, now_us)
+
+    def added_to(self, entry: Entry) -> Entry:
+        """Return an entry that is about to be sent with the notices and volumes that the journal lacks, only once."""
+        if not self.has_news:
+            return entry
+        volumes = self._observed.volumes if self._observed else self._sent_volumes
+        notices, changed = tuple(self._unsent.values()), volumes != self._sent_volumes
+        self._unsent, self._sent_volumes = {}, volumes
+        return replace(entry, notices=notices, volumes=volumes if changed else None)
+
+    def _keep_lasting(self, gaps: Iterable[Gap], began_us: int, now_us: int) -> None:
+        """Bring the lasting notices in line with the present ``gaps``, and queue each change for the journal.
+
+        A new gap begins a notice, by default at ``began_us``. A notice whose gap is gone ends at ``now_us``.
+        """
+        ended, self._lasting = self._lasting, {}
+        for gap in gaps:
+            old = ended.pop((gap.kind, gap.path)) if self._continues(ended.get((gap.kind, gap.path))) else None
+            new = old or Notice(gap.kind, gap.path, self._run, gap.since_us or began_us, 0, self._line)
+            text = old.text if old and gap.kind == NoticeKind.MISSING else gap.text  # a recovery gives its time too
+            new = self._lasting[gap.kind, gap.path] = new._replace(text=text, key=gap.key)
+            if new != old:
+                self._record(new)
+        for each in ended.values():
+            self._record(each._replace(until_us=now_us))
+
+    def _is_accepted(self, key: str) -> bool:
+        """Decide whether the setting `accept` covers the gap with this key.
+
+        Accepting an event (missing files, a mass change) leaves no line in the status, so a value with ``*`` has to
+        name its kind for that.
+        """
+        kind = key.partition(":")[0]
+        is_event = kind in {NoticeKind.MISSING, NoticeKind.MASS_CHANGE}
+        return is_accepted(key, (each for each in self._accept if not is_event or each.startswith(f"{kind}:")))
+
+    def _continues(self, notice: Notice | None) -> bool:
+        """Decide whether a notice belongs to this run's history, so that its gap can go on.
+
+        A recovery to an earlier moment begins a new part of the log, and with it another history.
+        """
+        return notice is not None and part_of(notice.line) == part_of(self._line)
+
+    def _record(self, notice: Notice) -> None:
+        """Queue a new or changed notice for the next entry of the journal."""
+        self._unsent[notice.identity] = notice
+
+    def _gaps(self, observed: Observed) -> Iterator[Gap]:
+        """Yield all gaps that follow from the set's state, those of one kind together."""
+        yield from map(self._missing, observed.missing)
+        if (mass := self._mass_change(observed.mass_change)) and not self._is_accepted(mass.key):
+            yield mass
+        links = sorted(observed.links.items())
+        names = (shown(path) for path, _ in links if not self._is_accepted(self._key(NoticeKind.LINK, path)))
+        to_follow = ", ".join(map(quoted, islice(names, _MAX_NOTICES)))
+        yield from (self._link(path, target, to_follow) for path, target in links)
+        yield from (self._open(*each) for each in sorted(observed.still_open.items()))
+        yield from map(self._busy, sorted(observed.deferred))
+        if observed.more_watches:
+            text = (
+                "the kernel has too few inotify watches, so some folders are only scanned: commits do not wait for "
+                "them, and their changes since a scan may be missing"
+            )
+            yield Gap(NoticeKind.UNWATCHED, "", text, observed.more_watches)
+        if observed.is_scanned:
+            yield Gap(NoticeKind.SCANNED, "", "the set is scanned, so the changes since a scan may be missing")
+
+    def _missing(self, missing: Missing) -> Gap:
+        """Describe the gap of a place that is absent, or has changed to a volume that lacks stored files."""
+        path, kept = shown(missing.path), plural(missing.files, "stored file")
+        place = f"{self._location}/{path}" if path else self._location
+        if missing.is_absent:
+            text = f"{place} is missing" + (f"; the stores keep its {kept}" if missing.files else "")
+            hint = "is its volume mounted, and is `path` in [[files]] right?"
+            return Gap(NoticeKind.MISSING, path, text, hint, "", missing.since_us)
+        key = self._key(NoticeKind.MISSING, missing.path, missing.since_us)
+        text = (
+            f"{place} has changed to another volume or folder, where {kept} {'is' if missing.files == 1 else 'are'} "
+            f"missing ({shown(missing.first or b'') or place}{', ...' * (missing.files > 1)}); the stores keep them"
+        )
+        hint = (
+            f"if that is the wrong volume, mount the right one. To bring the files here: threefold files restore "
+            f"{self._name} --in-place. To count them as deleted, {accept_hint(key)}"
+        )
+        return Gap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
+
+    def _mass_change(self, mass: MassChange | None) -> Gap | None:
+        """Describe the newest mass change as a gap, or return None if there is none.
+
+        That of an earlier run lasts until it is accepted, unless a recovery has gone back in time since.
+        """
+        old = self._lasting.get((NoticeKind.MASS_CHANGE, ""))
+        if old is not None and (not self._continues(old) or self._is_accepted(old.key)):
+            old = None
+        if mass is not None:
+            key, since_us = self._key(NoticeKind.MASS_CHANGE, b"", mass.found_us), mass.since_us
+            text = f"{plural(mass.files, 'file')} were deleted or rewritten from {_second(since_us)} on"
+            if old is not None and _second(old.since_us) < _second(since_us):
+                text += f", and others from {_second(old.since_us)} on"
+        elif old is not None:
+            key, since_us, text = old.key, old.since_us, old.text
+        else:
+            return None
+        hint = (
+            f"until they expire, the earlier versions are kept: threefold files restore {self._name} --at "
+            f"{_second(since_us)} --into DIR; if the change was intended, {accept_hint(key)}"
+        )
+        return Gap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
+
+    def _link(self, path: bytes, target: bytes, to_follow: str) -> Gap:
+        """Describe the gap of a link that leads out of the set.
+
+        ``to_follow`` lists the links for the hint's setting.
+        """
+        key, name = self._key(NoticeKind.LINK, path), shown(path)
+        text = f"the link {name} leads out of the set, to {shown(target)}, which is not protected"
+        hint = f"to protect it, add follow = [{to_follow}] to the set in [[files]]; or {accept_hint(key)}"
+        return Gap(NoticeKind.LINK, name, text, hint, key)
+
+    def _open(self, path: bytes, since_us: int) -> Gap:
+        """Describe the gap of a file that has been written to since ``since_us``, and stays open."""
+        key, name = self._key(NoticeKind.OPEN, path), shown(path)
+        text = f"{name or self._location} is written to and stays open, so commits do not wait for it"
+        hint = f"{_exclude_hint([path])}; or " if path else ""
+        return Gap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
+
+    def _busy(self, path: bytes) -> Gap:
+        """Describe the gap of a large file that changes all the time, and that commits do not wait for."""
+        key, name = self._key(NoticeKind.BUSY, path), shown(path)
+        text = f"{name} is large and changes all the time, so it is stored in the background, after its commits"
+        hint = (
+            f"{_exclude_hint([path])}; if commits must wait for it, also give it a "
+            f"[[files]] table of its own; or {accept_hint(key)}"
+        )
+        return Gap(NoticeKind.BUSY, name, text, hint, key)
+
+    def _key(self, kind: NoticeKind, path: bytes, event_us: int = 0) -> str:
+        """Return the value with which the setting `accept` accepts a gap, such as ``link:uploads/old``.
+
+        The key of an event also has its time, so that accepting it does not accept the next one.
+        """
+        return f"{kind}:{self._name}{'/' * bool(path)}{shown(path)}" + (f"@{_second(event_us)}" if event_us else "")
+
+
+def _summary(gaps: Sequence[Gap]) -> str:
+    """Describe several gaps of one kind in a sentence: the text of the first, and the paths of the next ones."""
+    others = [each.path for each in gaps[1:]]
+    more = f" and {len(others) - _MAX_NAMED:,} more" if len(others) > _MAX_NAMED else ""
+    return gaps[0].text + (f" (also {', '.join(others[:_MAX_NAMED])}{more})" if others else "")
+
+
+def _limited(gaps: Sequence[Gap]) -> Sequence[Gap]:
+    """Limit the gaps of one kind for the journal. The last one represents all further ones, and so the whole set."""
+    if len(gaps) <= _MAX_NOTICES:
+        return gaps
+    rest = gaps[_MAX_NOTICES - 1 :]
+    return [*gaps[: _MAX_NOTICES - 1], rest[0]._replace(path="", text=_summary(rest))]
+
+
+def _advice(busy: Iterable[bytes]) -> tuple[str, ...]:
+    """Return a note that suggests excluding the busy files for which commits keep waiting, if there are any."""
+    if not (paths := sorted(busy)[:_MAX_NAMED]):
+        return ()
+    names = ", ".join(map(shown, paths))
+    return (f"commits wait for files that change all the time ({names}); {_exclude_hint(paths)}",)
+
+
+def _exclude_hint(paths: Iterable[bytes]) -> str:
+    """Say how to exclude these files. A SQLite database is incomplete without its side files, so it goes with them."""
+    patterns, condition = [], "if it is a log or a cache"
+    for name in map(shown, paths):
+        if (database := _SQLITE_SIDE_FILE.sub("", name)) != name:
+            condition = f"the database {database} needs this file; only if all of it is a cache"
+            patterns += [f"/{glob.escape(database)}", f"/{glob.escape(database)}-*"]
+        else:
+            patterns.append(f"/{glob.escape(name)}")
+    return f"{condition}, add exclude = [{', '.join(map(quoted, dict.fromkeys(patterns)))}] to the set in [[files]]"
+
+
+def _second(time_us: int) -> str:
+    """Format a time in microseconds as ISO 8601, to the whole second."""
+    return iso(time_of(time_us).replace(microsecond=0))

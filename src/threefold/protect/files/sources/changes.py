@@ -1,0 +1,123 @@
+"""The changes that the agent has noticed and not yet read. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import Final, NamedTuple
+
+from threefold.protect.files.sources.source import Stat
+
+# Commits wait for this much at a time. What is above it goes to the backlog.
+WAIT_FILE_BYTES: Final = 64_000_000
+WAIT_BYTES: Final = 128_000_000
+WAIT_FILES: Final = 5000
+UNREADABLE_MAX: Final = 10_000  # paths that are remembered; the hourly scan finds the others
+_NOTICED_MAX: Final = 50_000  # noticed paths; for more, one scan of the whole set needs less memory
+
+
+class Stamp(NamedTuple):
+    """Says when a change happened, as a WAL position and by the primary's clock.
+
+    The change happened after the agent had received the WAL up to ``after``, and was noticed at ``at_us``. ``watched``
+    says that the kernel reported it directly, as in `Version`. Otherwise ``since_us`` is its earliest possible time, or
+    0 if any time is possible.
+    """
+
+    after: int
+    at_us: int
+    watched: bool = True
+    since_us: int = 0
+
+    @property
+    def earliest_us(self) -> int:
+        """Return the earliest time at which the change can have happened."""
+        return self.at_us if self.watched else self.since_us
+
+    def unwatched(self) -> Stamp:
+        """Return the stamp for a watched change that is read later, when the file may have changed again.
+
+        The time of the event is then only the earliest possible time of the content that is read.
+        """
+        return Stamp(self.after, self.at_us, False, self.earliest_us)
+
+
+class Change(NamedTuple):
+    """A path to read. ``size`` is -1 if it seems to be deleted."""
+
+    path: bytes
+    stamp: Stamp
+    size: int
+    ctime_ns: int = 0
+
+    @classmethod
+    def of(cls, path: bytes, stamp: Stamp, found: Stat | None) -> Change:
+        """Create the change for a path from its status, which is None if the path seems to be deleted."""
+        return cls(path, stamp, found.size, found.ctime_ns) if found else cls(path, stamp, -1)
+
+
+class Noticed:
+    """Paths to read again, and trees to compare. Each keeps the stamp of its first change."""
+
+    def __init__(self) -> None:
+        self.paths: dict[bytes, Stamp] = {}
+        self.trees: dict[bytes, Stamp] = {}
+        self.created: set[bytes] = set()  # of ``paths``: those with no event but their creation
+
+    def __bool__(self) -> bool:
+        """Return whether any path has to be read again or any tree has to be compared."""
+        return bool(self.paths or self.trees)
+
+    @property
+    def has_closed(self) -> bool:
+        """Return whether a path has an event beyond its mere creation, such as a close, and so is worth reading now."""
+        return len(self.paths) > len(self.created)
+
+    def stamps(self) -> Iterable[Stamp]:
+        """Return the stamps of all noticed paths and trees."""
+        return (*self.paths.values(), *self.trees.values())
+
+    def add(self, path: bytes, stamp: Stamp, *, created: bool = False) -> None:
+        """Note a path to read again, and keep its earliest stamp. ``created`` says that the event is its creation."""
+        if created and path not in self.paths:
+            self.created.add(path)
+        else:
+            self.created.discard(path)
+        self.paths[path] = min(stamp, self.paths.get(path, stamp))
+        self._limit()
+
+    def add_tree(self, path: bytes, stamp: Stamp) -> None:
+        """Note that everything at and below a path has to be compared, and keep the earliest stamp for it."""
+        self.trees[path] = min(stamp, self.trees.get(path, stamp))
+        self._limit()
+
+    def note_write(self, path: bytes) -> None:
+        """Forget a path that was only created and is now written to, because such a file counts when it is closed."""
+        if path in self.created:
+            self.created.remove(path)
+            del self.paths[path]
+
+    def outermost_trees(self) -> dict[bytes, Stamp]:
+        """Return the trees that are not inside another one, each with the earliest stamp of the trees inside it."""
+        found: dict[bytes, Stamp] = {}
+        for path, stamp in sorted(self.trees.items()):
+            top = next((each for each in ancestors(path) if each in found), path)
+            found[top] = min(stamp, found.get(top, stamp))
+        return found
+
+    def _limit(self) -> None:
+        """Replace the noticed changes by one scan of the whole set if they exceed `_NOTICED_MAX`, to save memory."""
+        if len(self.paths) + len(self.trees) > _NOTICED_MAX:
+            self.trees = {b"": min(self.stamps())}
+            self.paths, self.created = {}, set()
+
+
+def ancestors(path: bytes) -> Iterable[bytes]:
+    """Yield the folders above a path, up to the root: b"a/b/c" gives b"a/b", b"a" and b""."""
+    while path:
+        path = path.rpartition(b"/")[0]
+        yield path
+
+
+def is_within(path: bytes, trees: Container[bytes]) -> bool:
+    """Return whether a path is one of ``trees``, or is below one of them."""
+    return path in trees or any(each in trees for each in ancestors(path))

@@ -1,0 +1,167 @@
+"""Compares what was noticed with what is stored, and divides the changes between the commit path and the backlog."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+from contextlib import closing
+from dataclasses import dataclass, field
+from itertools import chain, islice
+from typing import Final
+
+from threefold.protect.files.sources.changes import (
+    UNREADABLE_MAX,
+    WAIT_BYTES,
+    WAIT_FILE_BYTES,
+    WAIT_FILES,
+    Change,
+    Noticed,
+    Stamp,
+)
+from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.plain_files import Found
+from threefold.protect.files.sources.source import Source, Stat
+from threefold.protect.files.storing.absence import Absence
+from threefold.protect.files.storing.backlog import Backlog
+from threefold.protect.files.storing.stored import StoredFiles
+from threefold.storage.files.version import Kind, Version
+
+_NEWEST: Final = (1000, 32_000_000)  # of too many changes, commits wait for this many of the newest files and bytes
+
+
+@dataclass(slots=True)
+class Intake:
+    """One comparison of noticed paths with the stored files, which finds the changes to read. Its methods block.
+
+    A scanned file whose ctime is ``doubt_ns`` or later counts as changed. ``absence`` is None for a bucket. Setting
+    ``cancelled`` ends a walk in another thread. The comparison leaves its other findings in ``unreadable`` and in
+    ``is_empty_bucket``, which is None unless a whole bucket was scanned.
+    """
+
+    source: Source
+    stored: StoredFiles
+    backlog: Backlog
+    doubt_ns: int
+    absence: Absence | None
+    unreadable: list[tuple[Change, OSError]] = field(default_factory=list)
+    is_empty_bucket: bool | None = None
+    cancelled: bool = False
+    is_awaited: bool = False  # commits wait for this comparison, so a large scan may use all cores
+
+    def waited_for(self, noticed: Noticed) -> list[Change]:
+        """Return the changes that commits wait for, deletions last, and add the others to the backlog.
+
+        A file above `WAIT_FILE_BYTES` always goes to the backlog. If the changes together exceed `WAIT_FILES` or
+        `WAIT_BYTES`, all go there, and only the newest files come back as the result.
+        """
+        changes = self.changes(noticed)
+        found: dict[bytes, Change] = {}
+        size = 0
+        for change in changes:
+            if change.size > WAIT_FILE_BYTES:
+                self.backlog.add([change])
+            elif change.path not in found:
+                found[change.path] = change
+                size += max(change.size, 0)  # a deletion has a negative size
+                if len(found) > WAIT_FILES or size > WAIT_BYTES:
+                    # One large upload would stop all commits. `changes` still has those that the loop has not seen.
+                    self.backlog.add(chain(found.values(), changes))
+                    return self.backlog.take_newest(*_NEWEST)
+        return sorted(found.values(), key=lambda change: change.size < 0)
+
+    def changes(self, noticed: Noticed) -> Iterator[Change]:
+        """Yield a change for each noticed path, for its changed hard links, and for what differs in each noticed tree.
+
+        A scan of the whole set first checks which volumes are absent. An empty bucket yields no deletions.
+        """
+        if self.absence is not None and b"" in noticed.trees:
+            self.absence.review(self._walk)
+        inodes: dict[tuple[int, bool], Stamp] = {}
+        for path, stamp in noticed.paths.items():
+            found = self._stat(path)
+            yield from self._checked(path, stamp, found)
+            for each in self._inodes_at(path, found):
+                inodes[each] = min(stamp, inodes.get(each, stamp))
+        for (inode, in_place), stamp in inodes.items():
+            for other, changed in self._other_names(inode, noticed.paths, in_place=in_place):
+                yield from self._checked(other, stamp, changed)
+        has_attributes = self.source.has_attributes if isinstance(self.source, Folder) else lambda _: False
+        for tree, stamp in noticed.outermost_trees().items():
+            for path, found in self.stored.differences(tree, self._scan(tree), self.doubt_ns, has_attributes):
+                if not (found is None and self.is_empty_bucket):
+                    yield from self._checked(path, stamp, found)
+
+    def _stat(self, path: bytes) -> Stat | OSError | None:
+        """Return the status of one path in the source, the error that hides it, or None if it does not exist."""
+        _, found = next(self.source.walk(path, deep=False), (path, None))
+        return found
+
+    def _inodes_at(self, path: bytes, found: Stat | OSError | None) -> list[tuple[int, bool]]:
+        """Return the inodes whose other names may have changed with this path. A set without hard links has none.
+
+        They are those of the file that is at the path and of the stored one, each with whether the two are the same.
+        """
+        if not (isinstance(self.source, Folder) and self.source.has_hard_links):
+            return []
+        files = (each for each in (found, self.stored.current(path)) if isinstance(each, Stat | Version))
+        inodes = [each.inode for each in files if each.kind is Kind.FILE]
+        return [(each, inodes.count(each) > 1) for each in inodes]
+
+    def _other_names(self, inode: int, known: Container[bytes], *, in_place: bool) -> Iterator[tuple[bytes, Stat]]:
+        """Yield the other hard links of an inode whose content has changed, except the ``known`` paths.
+
+        ``in_place`` says that the file was changed under one name, so all its names count. Otherwise the size or the
+        mtime must differ: a new or a removed name changes only the ctime.
+        """
+        for other in self.stored.with_inode(inode):
+            if other.path in known:
+                continue
+            now = self._stat(other.path)
+            if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
+                yield other.path, now
+
+    def _scan(self, tree: bytes) -> Iterator[Found]:
+        """Walk a tree of the source until the comparison is cancelled, with a folder's regular files in groups."""
+        if not isinstance(self.source, Folder):
+            yield from self._walk(tree)
+            return
+        with closing(self.source.scan(tree, in_processes=self.is_awaited)) as found:
+            for each in found:
+                if self.cancelled:
+                    raise InterruptedError
+                yield each
+
+    def _walk(self, tree: bytes) -> Iterator[tuple[bytes, Stat | OSError]]:
+        """Yield each path of a tree with its status, until the comparison is cancelled.
+
+        A walk of a whole bucket also sets ``is_empty_bucket``. A bucket has no identity that would show a wrong one, so
+        an empty one must delete nothing.
+        """
+        found = self.source.walk(tree)
+        if not tree and self.absence is None:
+            first = list(islice(found, 2))
+            self.is_empty_bucket = not first or (len(first) == 1 and any(self.stored.files(b"")))
+            if not self.is_empty_bucket:
+                found = chain(first, found)
+        for each in found:
+            if self.cancelled:
+                raise InterruptedError
+            yield each
+
+    def _checked(self, path: bytes, stamp: Stamp, found: Stat | OSError | None) -> Iterator[Change]:
+        """Yield the change for a path, unless its stored version has to stay. ``found`` is None for an absent path.
+
+        The version stays if the path is unreadable, which is noted in ``unreadable``, or if its volume is absent. It
+        also stays if an unfinished restore has yet to bring the file, or has placed it and it is unchanged.
+        """
+        if isinstance(found, OSError):
+            if len(self.unreadable) < UNREADABLE_MAX:
+                self.unreadable.append((Change(path, stamp, 0), found))
+            return
+        if found is None:
+            if self.absence is not None and self.absence.awaited.keeps(path):
+                return
+            self.stored.may_have_moved(path)
+        elif self.absence is not None and self.absence.awaited.is_as_restored(path, found):
+            return
+        if self.absence is None or not self.absence.keeps(path, is_gone=found is None):
+            yield Change.of(path, stamp, found)

@@ -1,0 +1,1 @@
+"""Builds the files agent, and each set's access to the stores, from the settings."""

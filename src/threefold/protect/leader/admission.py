@@ -1,0 +1,159 @@
+"""Keeps a DRaaS server from leading for a deposed primary, and says why commits wait.
+
+A catch-up fences the log for a replica that is about to be promoted, its *heir* (catch_up_fence.py). An heir is *ready*
+when it has the whole log. The rule that safety rests on is in quorum/heirs.py. The clock ends only the wait for an heir
+that is not ready.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from psycopg.conninfo import make_conninfo
+
+from threefold.kernel.errors import Unavailable
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.sql import read_only_session
+from threefold.protect.leader.continuity import Continuation, NewPart
+from threefold.protect.leader.deployment import Deployment
+from threefold.protect.primary.primary_facts import STARTED_SQL
+from threefold.storage.quorum.heirs import Heir, Heirs, awaited, barring_heir, ready_heirs
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.parts import timeline_of
+
+# How long the old primary waits for a replica that is not ready. Its catch-up may have been killed.
+CATCH_UP_S: Final = 20.0
+_SQL_TIMEOUT_S: Final = 3.0
+_WAY_OUT: Final = "switch over; or if this primary stays the leader, run once: threefold protect --take-over"
+_SERVER_SQL: Final = f"""
+SELECT {STARTED_SQL} AS started,
+       CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline
+"""
+
+
+class Barred(Unavailable, kind="Unavailable"):
+    """The fence of a catch-up forbids an epoch for this primary now, so its commits wait."""
+
+
+class Admission:
+    """Decides for each attempt to lead for one site whether the fence of a catch-up bars the primary.
+
+    ``switch`` is the number of the switch that made the site active; heirs of other switches are ignored.
+    """
+
+    def __init__(self, deps: Deployment, switch: int) -> None:
+        self._deps = deps
+        self._switch = switch
+        # Fences up to this epoch are overruled. It is None until the next check has found the existing fences.
+        self._overruled_epoch: int | None = 0
+        self._choice = ""
+        self.expects_promotion = False  # at the last check, a catch-up had fenced the log for a replica
+        self._wait: tuple[Heir, float] | None = None  # the heir that is not ready, and when the wait began
+
+    async def check(self, found: LogState, link: ReplicationLink, decision: Continuation | NewPart) -> Heirs:
+        """Check that no catch-up bars the primary, and return the heirs that the new slot 0 has to repeat.
+
+        ``found`` is the log, ``link`` the connection to the primary, and ``decision`` the result of comparing the two.
+        Raises Barred if an heir bars the primary, and Unavailable if the primary cannot be asked.
+        """
+        if self._overruled_epoch is None:
+            self._overruled_epoch = max((each.epoch for each in found.heirs), default=0)
+        heirs = tuple(each for each in current_heirs(found) if each.switch == self._switch)
+        self.expects_promotion = bool(awaited(heirs, timeline_of(found.timeline)))
+        if not heirs or (isinstance(decision, NewPart) and decision.successor):
+            return ()
+        if bar := await find_bar(heirs, found, link, decision):
+            heir, error = bar
+            if heirs[-1].epoch <= self._overruled_epoch:
+                self._deps.report("--take-over overrules the fence of a catch-up", level="warning", heir=heir.name)
+                return ()
+            if heir.ready or not self._has_waited_for(heir):
+                raise error
+        return ready_heirs(heirs)
+
+    def overrule(self, choice: str) -> None:
+        """Apply an operator's ``choice`` of the primary. Each choice ends only the fences of the next check."""
+        if choice != self._choice:
+            self._choice, self._overruled_epoch = choice, None
+
+    def began(self) -> None:
+        """Record that an epoch is about to stream, which uses up the operator's permission to overrule a fence."""
+        self._overruled_epoch = 0
+        self._choice = ""
+
+    def _has_waited_for(self, heir: Heir) -> bool:
+        """Decide whether the primary has waited `CATCH_UP_S` for an heir that is not ready, and may continue.
+
+        The time counts from the first call for this heir.
+        """
+        now = self._deps.clock.monotonic()
+        if self._wait is None or self._wait[0] != heir:
+            self._wait = heir, now
+        return now - self._wait[1] >= CATCH_UP_S
+
+
+async def find_bar(
+    heirs: Heirs, found: LogState, link: ReplicationLink, decision: Continuation | NewPart
+) -> tuple[Heir, Barred] | None:
+    """Return the heir that forbids an epoch for the primary at ``link``, with the error to show the operator.
+
+    ``heirs`` must not be empty. Returns None if no heir bars the primary. Raises Unavailable if the primary cannot be
+    asked.
+    """
+    lacks, log = isinstance(decision, NewPart) and decision.lacks, timeline_of(found.timeline)
+    timeline = (await link.identify()).timeline
+    started = await _started(link, timeline) if awaited(heirs, log) or not heirs[-1].ready else ""
+    heir = barring_heir(heirs, log, started=started, timeline=timeline, lacks=lacks)
+    return None if heir is None else (heir, _barred_by(heir, timeline, log, is_awaited=bool(awaited(heirs, log))))
+
+
+def current_heirs(found: LogState) -> Heirs:
+    """Return the heirs of the log, corrected so that an heir that already writes to the log is not awaited.
+
+    Normally an heir is awaited until the log is on a later timeline than the heir's. But if the log's timeline had no
+    WAL at the fence, the heir never learns of that timeline, and takes the same number. For example, the log is on an
+    empty timeline 3 and the heir on timeline 2, so its promotion begins timeline 3 again. Once that timeline has
+    entries after the fence, the ready heirs are returned with timeline 2.
+    """
+    log, ready = timeline_of(found.timeline), ready_heirs(found.heirs)
+    if not ready or ready[-1].timeline != log:
+        return found.heirs
+    spans, fence = [each for each in found.spans if each.timeline == found.timeline], ready[-1].epoch
+    was_empty = all(each.start == each.end for each in spans if each.epoch <= fence)
+    if not (was_empty and any(each.last_slot for each in spans if each.epoch > fence)):
+        return found.heirs
+    return tuple(replace(each, timeline=log - 1) if each.ready else each for each in found.heirs)
+
+
+def _barred_by(heir: Heir, timeline: int, log: int, *, is_awaited: bool) -> Barred:
+    """Build the error that tells the operator why commits wait because of ``heir``, and how that ends.
+
+    ``timeline`` is the primary's timeline, and ``log`` the log's. ``is_awaited`` says whether the log still waits for
+    the promotion of a ready heir.
+    """
+    if not heir.ready:
+        return Barred(
+            f"commits wait: {heir.name} catches up for its promotion",
+            hint=f"if its catch-up does not end, they continue after {CATCH_UP_S:g} s",
+        )
+    why = f"{heir.name} has caught up and may be promoted"
+    if not is_awaited:  # the log may have followed another server since, and this primary may be the heir itself
+        why = f"it does not continue the log's timeline {log}"
+    return Barred(f"commits wait: the primary on timeline {timeline} is fenced, as {why}", hint=_WAY_OUT)
+
+
+async def _started(link: ReplicationLink, timeline: int) -> str:
+    """Ask the primary for the start time of its postmaster, by which an heir is recognised (`Heir.started`).
+
+    Returns "" for a server in recovery. Raises Unavailable if the answering server is not on ``timeline``, as when a
+    proxy has chosen another server.
+    """
+    dsn = make_conninfo(link.dsn, replication="database")  # commits that wait for us may hold all other sessions
+    async with read_only_session(dsn, application_name="threefold look", timeout_s=_SQL_TIMEOUT_S) as session:
+        (row,) = await session.rows(_SERVER_SQL)
+    if row["timeline"] is None:
+        return ""
+    if int(row["timeline"], 16) != timeline:
+        raise Unavailable("the primary has just changed", hint="this is retried")
+    return str(row["started"])

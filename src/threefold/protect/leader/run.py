@@ -1,0 +1,255 @@
+"""The DRaaS server process behind `threefold protect`.
+
+The loop reads which site is active and leads the log for that site's primary (leader_loop.py). A switch to another site
+fences this server; the loop then continues and leads for the new site as soon as that site serves. The server keeps
+no state on disk, a spool aside. It ends when it is stopped, when another DRaaS server fences it, or when it would be
+unsafe to continue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from threefold.kernel.errors import Fenced, Refused, Unavailable
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.election import TakeoverTimeouts
+from threefold.protect.leader.leader_loop import LeaderLoop
+from threefold.protect.leader.primary_connector import RECONNECT_S
+from threefold.protect.leader.read_ahead import ReadAhead
+from threefold.protect.leader.site_poll import SitePoll
+from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, SiteChangedError
+from threefold.protect.reports import leader_beacon
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.store_status import read_store_statuses
+
+# How often the server checks whether it has lost the primary. The check sends no request.
+_PRIMARY_CHECK_S = 0.25
+_STREAMING_CHECK_S = 1.0  # only detects a silent primary: a stream that ends is noticed at once
+
+# A server started with ``--wait`` takes over sooner, and also when the leader is cut off from the primary. A server
+# without ``--wait`` does not: merely starting it could otherwise end the epoch of a healthy leader.
+_TAKEOVER_TIMEOUTS = TakeoverTimeouts(leader_beacon.SILENCE_S)
+_WAITING_TAKEOVER_TIMEOUTS = TakeoverTimeouts(leader_beacon.SILENCE_WAITING_S, cut_off=2.0)
+
+
+async def protect(
+    deps: Deployment,
+    read_active_site: ReadActiveSite,
+    *,
+    wrapped_key: bytes | None,
+    take_over: bool,
+    waits: bool,
+    stop: asyncio.Event,
+    stays: bool = False,
+    reopened: bool = False,
+) -> None:
+    """Protect the primary of the active site until ``stop`` is set.
+
+    With ``take_over``, a living leader's epoch is ended without waiting until that leader is silent. It also overrules
+    the fence of a catch-up, unless the stores were only ``reopened`` after the replacement of a store. With ``stays``,
+    a server that another DRaaS server has fenced waits for the next election instead of ending. ``waits`` implies
+    ``stays``, and makes the server take over sooner. ``wrapped_key`` is stored with a new log.
+
+    Retries for as long as the primary or the stores do not answer. Raises Fenced, Refused or BadInput.
+    """
+    server = _Server(deps, read_active_site, wrapped_key, waits=waits, stays=stays or waits)
+    work = asyncio.create_task(server.run(take_over=take_over, overrule=take_over and not reopened))
+    stopping = asyncio.create_task(stop.wait())
+    try:
+        await asyncio.wait({work, stopping}, return_when=asyncio.FIRST_COMPLETED)
+        if work.done():
+            await work
+    finally:
+        await cancel_and_wait(stopping, work)
+
+
+class _Server:
+    """The outermost loop of a DRaaS server: it follows the active site, and runs a `LeaderLoop` for each site."""
+
+    def __init__(
+        self, deps: Deployment, read_active_site: ReadActiveSite, wrapped_key: bytes | None, *, waits: bool, stays: bool
+    ) -> None:
+        """Prepare the DRaaS server's loop, without starting it. ``wrapped_key`` is stored with a new log.
+
+        With ``waits``, the server takes over sooner. With ``stays``, it waits for the next election after another DRaaS
+        server has fenced it.
+        """
+        self._deps = deps
+        self._read_active_site = read_active_site
+        self._wrapped_key = wrapped_key
+        self._waits = waits
+        self._stays = stays
+        self._fenced = 0  # how often this server was fenced in a row without streaming in between
+        self._by_another = False  # another DRaaS server ended the last epoch
+        self._poll = SitePoll()
+        self._read_ahead = ReadAhead(deps.stores, deps.keyring, deps.clock, deps.cache, leads=True)
+
+    async def run(self, *, take_over: bool, overrule: bool) -> None:
+        """Lead for whichever site is active until an error ends that, and then stop reading the log ahead."""
+        try:
+            await self._run(take_over=take_over, overrule=overrule)
+        finally:
+            await self._read_ahead.stop()
+
+    async def _run(self, *, take_over: bool, overrule: bool) -> None:
+        """Lead for the active site, and begin again after each switch to another site.
+
+        A server that stays also begins again after another DRaaS server has fenced it. ``overrule`` applies only to the
+        first `LeaderLoop`.
+        """
+        before: ActiveSite | None = None
+        while True:
+            active, primary = await self._serving()
+            switched, before = before is not None and active.switch > before.switch, active
+            await self._read_ahead.finish()
+            leading = LeaderLoop(
+                self._deps, active, primary, self._read_active_site, self._wrapped_key, overrule=overrule
+            )
+            overrule = False
+            try:
+                await self._lead_until_site_changes(active, leading, take_over=take_over, switched=switched)
+            except SiteChangedError:
+                continue
+            except (Fenced, Refused) as error:
+                # A server that changes its role during a switch can be refused as well.
+                if await self._ended_by_switch(active):
+                    self._deps.report("ended by a switch", site=active.site, reason=error.message)
+                    self._by_another = False
+                    continue
+                if not self._stays or isinstance(error, Refused):
+                    raise
+                self._deps.report("another DRaaS server leads: waiting again", reason=error.message)
+                self._fenced = 0 if leading.receiver.has_streamed else self._fenced + 1
+                self._by_another = True
+                take_over = False
+
+    async def _serving(self) -> tuple[ActiveSite, PrimaryAddress]:
+        """Wait until no switch is in progress and the active site's address is known, and return site and address."""
+        reported: ActiveSite | None = None
+        while True:
+            now = await self._wait_for_active_site()
+            if not now.under_way and now.primary is not None:
+                return now, now.primary
+            if now != reported:
+                reported = now
+                if now.under_way:
+                    self._deps.report("waiting: a switch is under way", switch=now.newest, active=now.site)
+                else:
+                    self._deps.report("the address of the active site is unknown", level="error", site=now.site)
+            await self._until_read_is_due(None)
+
+    async def _read_site(self) -> ActiveSite:
+        """Read the active site from the stores, and record the result for the schedule of the next reads."""
+        site = await self._read_active_site()
+        self._poll.observe_site(site, self._deps.clock.monotonic())
+        return site
+
+    async def _until_read_is_due(self, leading: LeaderLoop | None) -> None:
+        """Wait until the active site has to be read again. Reads the log ahead when a switch becomes likely."""
+        clock = self._deps.clock
+        began = clock.monotonic()
+        while True:
+            now = clock.monotonic()
+            lost = leading is not None and leading.primary_lost
+            self._poll.observe_primary(now, lost=lost)
+            self._read_ahead.update(switch_likely=self._poll.switch_likely(now))
+            stream = leading.stream if leading is not None else None
+            has_primary, idle = leading is not None and not lost, self._deps.feed.is_idle(now)
+            left = max(self._poll.interval(now, has_primary=has_primary, idle_leader=idle) - (now - began), 0.0)
+            if stream is None or lost:
+                await clock.sleep(pause := min(left, _PRIMARY_CHECK_S))
+            else:
+                await stream.wait_disconnected(pause := min(left, _STREAMING_CHECK_S))
+            if pause == left:
+                return
+
+    async def _seems_unchanged(self) -> bool:
+        """Decide by a cheap request whether no new switch was ordered, so that a full read of the site can be skipped.
+
+        Returns False if a full read is due anyway. The answer is no proof, and no safety decision uses it.
+        """
+        number, ask = self._poll.last_switch(self._deps.clock.monotonic()), self._deps.seems_newest
+        return number is not None and ask is not None and await ask(number)
+
+    async def _wait_for_active_site(self) -> ActiveSite:
+        """Read the active site, and retry until enough stores answer."""
+        reported = ""
+        while True:
+            try:
+                return await self._read_site()
+            except Unavailable as error:
+                if error.message != reported:
+                    reported = error.message
+                    self._deps.report(
+                        "the active site is not known yet",
+                        level="warning",
+                        reason=error.message,
+                        hint=await self._hint(error),
+                    )
+            await self._deps.clock.sleep(RECONNECT_S)
+
+    async def _hint(self, error: Unavailable) -> str:
+        """Return the hint for the ``error`` that the stores cannot name the active site.
+
+        Two stores are enough to read the site. To establish that no log exists yet, and so no switch, takes all three.
+        In that case the hint names the silent store.
+        """
+        if self._deps.membership.is_joint:
+            return error.hint
+        driver = Driver(self._deps.stores, self._deps.clock)
+        seen = await driver.run(read_store_statuses(tuple(self._deps.stores)))
+        if seen.members or not seen.silent or not seen.uninitialised:
+            return error.hint
+        empty, silent = " and ".join(seen.uninitialised), " and ".join(seen.silent)
+        return f"{empty} hold no log, and a new log needs all three stores; to see why {silent} fails: threefold check"
+
+    async def _ended_by_switch(self, active: ActiveSite) -> bool:
+        """Decide whether a switch was ordered since ``active`` was read, which would explain the end of our epoch."""
+        now = await self._wait_for_active_site()
+        return now.newest != active.newest or not now.is_still(active)
+
+    async def _lead_until_site_changes(
+        self, active: ActiveSite, leading: LeaderLoop, *, take_over: bool, switched: bool
+    ) -> None:
+        """Run the leader loop for one site, while watching whether that site stays active.
+
+        Raises SiteChangedError when another site becomes active, or else the error that ended the loop.
+        """
+        timeouts = (_WAITING_TAKEOVER_TIMEOUTS if self._waits else _TAKEOVER_TIMEOUTS).times(self._fenced)
+        work = asyncio.create_task(
+            leading.run(take_over=take_over, timeouts=timeouts, fenced=self._by_another, switched=switched)
+        )
+        watch = asyncio.create_task(self._watch(active, leading))
+        try:
+            await asyncio.wait({work, watch}, return_when=asyncio.FIRST_COMPLETED)
+            if work.done():
+                await work
+            leading.left = True
+            await watch
+        finally:
+            await cancel_and_wait(work)
+            await cancel_and_wait(watch)
+
+    async def _watch(self, active: ActiveSite, leading: LeaderLoop) -> None:
+        """Keep reading the active site, and raise SiteChangedError when another site becomes active.
+
+        An order for a switch does not end a running epoch, because a planned switch sends the last changes through it;
+        the fence ends it later. A server that does not lead yet stops at the order and begins no epoch.
+        """
+        while True:
+            await self._until_read_is_due(leading)
+            if await self._seems_unchanged():
+                continue
+            try:
+                now = await self._read_site()
+            except Unavailable:
+                continue  # safety does not depend on this read: the seals decide which server leads
+            if (now.site, now.switch) != (active.site, active.switch) or (now.under_way and not leading.leads):
+                self._deps.report(
+                    "another site is active or a switch was ordered",
+                    site=active.site,
+                    switch=now.newest,
+                    active=now.site,
+                )
+                raise SiteChangedError

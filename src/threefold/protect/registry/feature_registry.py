@@ -1,0 +1,272 @@
+"""Reads which processes use a system's stores, and decides from that whether a feature may be used.
+
+Earlier builds do not register. They are found by their beacons, which lack the mark of `DocumentFormat`, and by their
+request counts (storage/traffic/request_counts.py), and count as knowing no feature.
+
+A service with a name counts until it is upgraded or an operator removes it. Short commands, and services that are known
+by their request counts only, have no successor that could replace them, so they count for a limited time. Containers
+that get a new host name at each start would fill the list: of the long silent services of one role and version, only
+the newest is kept.
+
+This keeps old processes working. The data's safety does not depend on it: a process that was missed refuses a format
+that it does not know.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import socket
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from threefold.features.failover import agent_beacon
+from threefold.features.failover.detection import monitor_report
+from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.errors import NotFound, Refused, Unavailable
+from threefold.kernel.features import Feature
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.report import Report
+from threefold.protect.registry import registration
+from threefold.protect.registry.known_processes import COMMANDS, EARLIER_BUILDS, LEADER, KnownProcess, why_held_back
+from threefold.protect.registry.live_processes import Liveness
+from threefold.protect.reports import leader_beacon
+from threefold.storage.files.set_stores import stored_sets
+from threefold.storage.stores.beacons import PREFIX, decode_copies, write_beacon
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.store import ObjectStore, Unknown, list_keys
+from threefold.storage.traffic import request_counts
+
+_BEACON: Final = DocumentFormat("beacon")
+_TIMEOUT_S: Final = 5.0
+_SERVICE_SILENCE: Final = timedelta(seconds=1800)  # a service saves its request counts every ten minutes
+_COMMAND_SILENCE: Final = timedelta(days=35)  # longer than the period of a monthly job
+_FIRST_REVIEW_S: Final = 3600.0
+_REVIEW_INTERVAL_S: Final = 24 * 3600.0
+_COUNTS: Final = frozenset(
+    request_counts.key_of(verb) for verb in request_counts.PERMANENT_VERBS | registration.COMMAND_VERBS
+)
+_TIMING_ROLES: Final = frozenset({"protect", "standby", "sentinel"})
+_STATUS_PREFIXES: Final = (agent_beacon.PREFIX, monitor_report.PREFIX)
+
+Copies = Mapping[str, object]  # each store's answer to a read
+
+
+class Registry:
+    """The processes of one system. Each call reads the stores."""
+
+    def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+
+    async def processes(self, *, watch: bool = False) -> list[KnownProcess]:
+        """The processes that count, by name. ``watch``: take some seconds to set ``running``. Raises Unavailable."""
+        found = sorted(self._counting(await self._all()), key=lambda each: each.name)
+        running = await Liveness(self._stores, self._keyring, self._clock, found).running(found) if watch else set()
+        return [replace(each, running=each in running) for each in found]
+
+    async def gate(self, feature: Feature, *, takes_over: bool = False) -> str:
+        """A `FeatureGate`. ``takes_over``: the caller is about to replace the leader, whose beacon does not count."""
+        try:
+            found = await self.processes()
+        except Unavailable as error:
+            return error.message
+        return why_held_back((each for each in found if not (takes_over and each.name == LEADER)), feature)
+
+    async def leader_may_idle(self) -> bool:
+        """Whether all processes know idle beacons, and only the leader runs of those that time its beacon."""
+        try:
+            found = await self.processes()
+        except Unavailable:
+            return False
+        timing = [each for each in found if each.role in _TIMING_ROLES and self._may_run(each)]
+        return not why_held_back(found, Feature.IDLE_BEACONS) and [each.role for each in timing] == ["protect"]
+
+    def _may_run(self, process: KnownProcess) -> bool:
+        runs = registration.runs_here(process)
+        return not process.seen or self._age(process.seen) < _SERVICE_SILENCE if runs is None else runs
+
+    async def require_files(self) -> None:
+        """Check that the files agent may write. Raises Refused, Unavailable.
+
+        Only the first set is held back. Later, commits may wait for the agent, and a stop would protect nothing.
+        """
+        if not await stored_sets(self._stores) and (reason := await self.gate(Feature.FILES)):
+            raise Refused(reason, hint="upgrade Threefold first: `threefold upgrade check` lists the steps")
+
+    async def forget(self, name: str, *, force: bool = False) -> list[str]:
+        """Remove a retired process. Returns the stores that still show it. Raises NotFound, Refused, Unavailable.
+
+        ``force``: without checking whether it runs.
+        """
+        found = await self._all()
+        named = [each for each in found if each.name == name]
+        keys = [key for each in named for key in each.keys]
+        if not keys:
+            raise NotFound(f"process {name} not found", hint="`threefold upgrade check` lists the names")
+        if name == LEADER:
+            raise Refused(
+                "cannot remove the leader: other DRaaS servers and agents need its beacon",
+                hint="start this version's `threefold protect` in its place",
+            )
+        if name != EARLIER_BUILDS and not force:
+            await self._require_stopped(named, found)
+        if name == EARLIER_BUILDS:
+            done = set(self._stores).intersection(*await asyncio.gather(*map(self._clear_counts, keys)))
+        else:
+            done = await self._delete(sorted({*keys, *self._expired_keys(found)}))
+        if len(done) < QUORUM:
+            raise Unavailable(f"fewer than two stores removed {name}", hint="see `threefold store status`")
+        return [] if name == EARLIER_BUILDS else sorted(self._stores.keys() - done)
+
+    async def _require_stopped(self, named: Sequence[KnownProcess], found: Sequence[KnownProcess]) -> None:
+        """Check that the ``named`` processes have stopped, before their registration is removed.
+
+        Raises Refused if one of them runs, or may run on another host.
+        """
+        name = named[0].name
+        if await Liveness(self._stores, self._keyring, self._clock, found).running(named):
+            raise Refused(f"cannot remove {name}: it is running", hint="stop it first, or restart it with this version")
+        elsewhere = [each for each in named if registration.is_service(each) and registration.runs_here(each) is None]
+        age = min((self._age(each.seen) for each in elsewhere), default=registration.SILENCE)
+        if age < registration.SILENCE:
+            minutes = math.ceil((registration.SILENCE - age) / timedelta(minutes=1))
+            hint = f"stop it, then run this on {named[0].host}, or here in {minutes} min; if that host is lost,"
+            if named[0].host == socket.gethostname():
+                hint = f"stop its container, then run this in {minutes} min, or"
+            raise Refused(
+                f"cannot remove {name}: it has registered recently, and may still be running",
+                hint=f"{hint} add --force",
+            )
+
+    async def review(self, report: Report) -> None:
+        """Each day, delete expired registrations and warn of features that are held back. Runs until cancelled."""
+        pause = _FIRST_REVIEW_S
+        while True:
+            await self._clock.sleep(pause)
+            try:
+                found = await self._all()
+            except Unavailable:
+                continue
+            pause = _REVIEW_INTERVAL_S
+            if expired := self._expired_keys(found):
+                await self._delete(expired)
+            for feature in Feature:
+                if reason := why_held_back(self._counting(found), feature):
+                    report("a feature is held back", level="warning", reason=reason, hint="threefold upgrade check")
+
+    async def _all(self) -> list[KnownProcess]:
+        listings = await answers_before_deadline(self._stores, lambda store: list_keys(store, PREFIX), _TIMEOUT_S)
+        listed = {name: keys for name, keys in listings.items() if keys is not None}
+        if len(listed) < QUORUM:
+            raise _unknown()
+        keys = sorted({key for each in listed.values() for key in each if _shows_process(key)})
+        stores = {name: self._stores[name] for name in listed}
+        read = dict(zip(keys, await asyncio.gather(*(_read(stores, key) for key in keys)), strict=True))
+        found = [self._registered(key, read[key]) for key in keys if key.startswith(registration.PREFIX)]
+        found.append(self._of_counts({key: read[key] for key in keys if key in _COUNTS}))
+        return [*filter(None, found), *self._of_beacons(read)]
+
+    def _registered(self, key: str, answers: Copies) -> KnownProcess | None:
+        copies = decode_copies(answers, lambda body: registration.decode(body, key, self._keyring))
+        if copies.by_store or copies.absent + len(copies.unknown_keys) == len(answers):
+            return copies.newest(lambda each: each.seen)  # a process with another log's key is not one of this system
+        if copies.absent >= QUORUM:
+            return None  # a stray file on one store
+        return KnownProcess(key.removeprefix(registration.PREFIX), "unreadable", (key,))
+
+    def _of_beacons(self, read: Mapping[str, Copies]) -> list[KnownProcess]:
+        """The leader, agents and sentinels of earlier builds. An agent has a sentinel's beacon too."""
+        found: dict[str, KnownProcess] = {}
+        for key, answers in read.items():
+            if (key == leader_beacon.LEADER or key.startswith(_STATUS_PREFIXES)) and (
+                old := self._unmarked(key, answers)
+            ):
+                first = found.get(old.name)
+                found[old.name] = replace(first, keys=(*first.keys, key)) if first else old
+        return list(found.values())
+
+    def _unmarked(self, key: str, answers: Copies) -> KnownProcess | None:
+        marks = decode_copies(answers, lambda body: _BEACON.is_marked(body, key, self._keyring)).by_store
+        if sum(marks.values()) >= QUORUM:
+            return None  # the third store has missed the newer writes
+        unmarked = {store: answers[store] for store, marked in marks.items() if not marked}
+        copies = decode_copies(unmarked, lambda body: _BEACON.open(body, key, self._keyring, dict))
+        record = copies.newest(lambda each: each.get("at", ""))
+        if record is None:
+            return None
+        name = key.replace(f"{monitor_report.PREFIX}agent-", agent_beacon.PREFIX).removeprefix(f"{PREFIX}/")
+        role = "protect" if name == LEADER else "standby" if name.startswith("agent-") else "sentinel"
+        return KnownProcess(name, role, (key,), record.get("host", ""), record.get("at", ""))
+
+    def _of_counts(self, read: Mapping[str, Copies]) -> KnownProcess | None:
+        seen: dict[str, str] = {}
+        for key, answers in read.items():
+            verb, at = key.removeprefix(request_counts.PREFIX), self._counts(key, answers).earlier_build
+            if at and self._age(at) <= (
+                _SERVICE_SILENCE if verb in request_counts.PERMANENT_VERBS else _COMMAND_SILENCE
+            ):
+                seen[verb] = at
+        if not seen:
+            return None
+        return KnownProcess(
+            EARLIER_BUILDS, ", ".join(seen), tuple(map(request_counts.key_of, seen)), seen=max(seen.values())
+        )
+
+    def _counts(self, key: str, answers: Copies) -> request_counts.TrafficRecord:
+        verb = key.removeprefix(request_counts.PREFIX)
+        copies = decode_copies(answers, lambda body: request_counts.decode(body, verb, self._keyring))
+        return copies.newest(lambda each: (each.beat, each.earlier_build)) or request_counts.TrafficRecord()
+
+    async def _clear_counts(self, key: str) -> set[str]:
+        """Keep the counts, without the note that an earlier build wrote them. Returns the stores that did it."""
+        record = self._counts(key, await _read(self._stores, key))
+        cleared = replace(record, beat=record.beat + 1, earlier_build="")
+        body = request_counts.encode(
+            cleared, key.removeprefix(request_counts.PREFIX), self._keyring, nonce_from(self._clock.new_id())
+        )
+        return _succeeded(await write_beacon(self._stores, key, body, _TIMEOUT_S))
+
+    async def _delete(self, keys: Sequence[str]) -> set[str]:
+        return _succeeded(await answers_before_deadline(self._stores, lambda store: store.delete(keys), _TIMEOUT_S))
+
+    def _counting(self, found: Sequence[KnownProcess]) -> list[KnownProcess]:
+        silent = {each for each in found if each.version and self._age(each.seen) > _COMMAND_SILENCE}
+        services = sorted((each for each in silent if each.role != COMMANDS), key=lambda each: (each.seen, each.keys))
+        newest = {(each.role, each.version, each.features): each for each in services}
+        expired = silent - set(newest.values())
+        return [each for each in found if each not in expired]
+
+    def _expired_keys(self, found: Sequence[KnownProcess]) -> list[str]:
+        return [key for each in set(found) - set(self._counting(found)) for key in each.keys]
+
+    def _age(self, at: str) -> timedelta:
+        return self._clock.now() - datetime.fromisoformat(at)
+
+
+def _shows_process(key: str) -> bool:
+    return key == leader_beacon.LEADER or key in _COUNTS or key.startswith((registration.PREFIX, *_STATUS_PREFIXES))
+
+
+async def _read(stores: Mapping[str, ObjectStore], key: str) -> Copies:
+    """The definite answers, of at least two stores. Raises Unavailable."""
+    answers = await answers_before_deadline(stores, lambda store: store.read(key), _TIMEOUT_S)
+    definite = {name: answer for name, answer in answers.items() if not isinstance(answer, Unknown)}
+    if len(definite) < QUORUM:
+        raise _unknown()
+    return definite
+
+
+def _succeeded(answers: Mapping[str, object]) -> set[str]:
+    return {name for name, answer in answers.items() if answer is None}
+
+
+def _unknown() -> Unavailable:
+    return Unavailable(
+        "too few stores answer to know which versions of Threefold run", hint="see `threefold store status`"
+    )

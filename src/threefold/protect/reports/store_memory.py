@@ -1,0 +1,66 @@
+"""Remembers on this machine what erased or silent stores cannot tell: that they had a log, and what they keep.
+
+The file is optional: without it, empty stores count as new. A service or a container may be unable to write beside the
+settings. So each process writes to the first place that it can, and reads all places.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel import local_files
+from threefold.kernel.crypto.sealed_document import known_fields
+from threefold.kernel.disk.atomic_file import replace_file
+from threefold.kernel.installation import state_dir_of_unit
+from threefold.protect.guard.guard_wiring import guard_folder, store_addresses
+from threefold.protect.reports.survival import Kept
+from threefold.settings.console_folder import STATE_DIR
+from threefold.settings.sections.sections import Settings
+
+_READABLE_BY_ALL: Final = 0o644
+
+
+@dataclass(frozen=True, slots=True)
+class StoreMemory:
+    """``epoch`` is one that a leader has begun in these stores, or 0. ``keeping`` has their last answers."""
+
+    epoch: int = 0
+    keeping: tuple[Kept, ...] = ()
+
+
+def recall(settings: Settings) -> StoreMemory:
+    """Read the memory. A file does not count if it cannot be read, or if all stores have other addresses now."""
+    epoch = 0
+    keeping_by_time: dict[int, tuple[Kept, ...]] = {0: ()}
+    for file in _files(settings):
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            record = json.loads(file.read_bytes())
+            if not set(record["stores"]).isdisjoint(store_addresses(settings)):
+                epoch = max(epoch, int(record["epoch"]))
+                keeping = tuple(Kept(**known_fields(Kept, each)) for each in record["keeping"])
+                keeping_by_time[file.stat().st_mtime_ns] = keeping
+    return StoreMemory(epoch, keeping_by_time[max(keeping_by_time)])
+
+
+def remember(settings: Settings, *, epoch: int = 0, keeping: Sequence[Kept] = ()) -> None:
+    """Add the given facts to the memory. A process that can write to no place leaves it as it is."""
+    before = recall(settings)
+    memory = StoreMemory(epoch or before.epoch, tuple(keeping) or before.keeping)
+    text = json.dumps({"stores": store_addresses(settings), **asdict(memory)}, indent=1)
+    for file in _files(settings):
+        with suppress(OSError):
+            replace_file(file, text, mode=_READABLE_BY_ALL, draft_name=f"{file.name}.{os.getpid()}")
+            return
+
+
+def _files(settings: Settings) -> list[Path]:
+    of_unit = state_dir_of_unit()
+    of_services = [of_unit] if of_unit else sorted(STATE_DIR.parent.glob(f"{STATE_DIR.name}*"))  # one for each user
+    folders = (settings.folder, guard_folder(settings), *of_services)
+    return [folder / local_files.store_memory(settings.system.name) for folder in folders]

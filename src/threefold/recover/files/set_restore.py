@@ -1,0 +1,389 @@
+"""The second half of `threefold recover`: restores each set of files for the moment of the recovered database.
+
+The files follow the database, so their moment is fixed, and their failure cannot prevent its recovery. The data
+folder's marker has that moment until all sets are complete, so the same command continues with the files alone.
+
+A set is written only to a path that was absent or empty when this recovery took it, and nothing there is overwritten or
+deleted: the application may have started to use it since an interruption. With `Reuse`, a path with files is taken too,
+and those that differ are set aside first, once. The same holds for a path that cannot be moved away, such as a mount
+point, but there only files with the set's names are set aside.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.errors import NotFound, Refused, ThreefoldError
+from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural, shown_path
+from threefold.kernel.parsing.time_text import iso
+from threefold.protect.files.later.placing import can_place_in
+from threefold.protect.files.later.record import remove_record
+from threefold.protect.files.reporting.retired import began_us, retired_sets
+from threefold.protect.files.restoring.doubts import doubts_of
+from threefold.protect.files.restoring.in_place import stored_as_folders
+from threefold.protect.files.restoring.parents import guessed_parent_notes, is_recorded
+from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
+from threefold.protect.files.sources.folder import followed_folders
+from threefold.protect.files.sources.source import excluding
+from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
+from threefold.recover.files.later_sets import LaterSets, has_usable_root
+from threefold.recover.files.set_paths import NOT_EMPTY, SetPaths
+from threefold.recover.folder.destination import existing_parent
+from threefold.recover.folder.marker import PendingFiles, editing_marker, read_marker
+from threefold.recover.folder.writing import disk_errors
+from threefold.recover.reuse.old_sets import inside, set_aside_differing
+from threefold.recover.reuse.other_files import aside_folder
+from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.choice import Moment
+from threefold.storage.files.moment_format import parse_moment
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import microseconds, time_of
+from threefold.storage.stores.store import ObjectStore
+
+_ASIDE_IN_SET: Final = ".threefold-replaced"
+
+
+async def recover_files(
+    request: FilesRequest,
+    stored: Iterable[str],
+    *,
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    progress: Progress,
+    outlines: Mapping[str, Awaitable[Catalogue | None]] | None = None,
+    before_later: Callable[[list[RecoveredSet]], Awaitable[None]] | None = None,
+) -> list[RecoveredSet]:
+    """Restore the application's files for the moment of the recovered database, and return each set's outcome.
+
+    Call this after `recover` with ``files``. It covers the ``stored`` and the configured sets. An error of one set is
+    kept in its outcome, and does not stop the others.
+
+    ``outlines`` has the short catalogues of the sets that may follow the application's start (later_sets.py).
+    ``before_later`` gets the sets that the application needs, when all of them are restored or can follow.
+    """
+    sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
+    if sets:
+        progress.note("the database is recovered; its files follow")
+    async with AsyncExitStack() as stack:
+
+        async def read_catalogue(name: str) -> Catalogue:
+            """Read a set's whole list of files from the stores, and keep it open until all sets are done."""
+            progress.step("files-plan", f"{name}: reading the list of files", unit="objects")
+            set_stores = SetStores(stores, keyring, clock, name, note=progress.note)
+            return await stack.enter_async_context(open_catalogue(set_stores))
+
+        recovery = _FilesRecovery(request, progress, clock.now(), read_catalogue)
+        stack.callback(recovery.later.close)
+        # If the application is waiting to start, the sets that it needs come first.
+        is_waiting = outlines is not None or recovery.has_later_sets
+        first = [each for each in sets if not is_waiting or request.is_needed(each.name)]
+        await recovery.restore_all(first, outlines or {})
+        if before_later:
+            await before_later(first)
+        for each in first:
+            with _keeping_error(each):
+                await recovery.fill(each)
+        await recovery.restore_all([each for each in sets if each not in first], {})
+    if all(each.written for each in sets):
+        recovery.finish(sets)
+    return sets
+
+
+@contextmanager
+def _keeping_error(found: RecoveredSet) -> Iterator[None]:
+    """Store an error of the block in the set's outcome instead of raising it, so that the other sets go on."""
+    try:
+        yield
+    except ThreefoldError as error:
+        found.error = error
+
+
+class _FilesRecovery:
+    """Carries out the steps of restoring the sets, and keeps their state in the data folder's marker.
+
+    An interrupted recovery continues from that state, the marker's `PendingFiles`.
+    """
+
+    def __init__(
+        self, request: FilesRequest, progress: Progress, now: datetime, read: Callable[[str], Awaitable[Catalogue]]
+    ) -> None:
+        """Load the state of the files' recovery from the data folder's marker. ``read`` loads a set's catalogue."""
+        self._request = request
+        self._progress = progress
+        self._now = now
+        self._read_catalogue = read
+        self._aside = aside_folder(request.data_dir, now) / "files"
+        self._compared: set[str] = set()
+        self._marker = read_marker(request.data_dir)
+        self._record = self._marker.required_files()
+        self._moment = parse_moment(self._record.moment)
+        self._paths = SetPaths(request, self._record, self._moment, self._aside)
+        self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
+        self.later = LaterSets(request.data_dir.resolve(), self._moment, request.command, self._record.recovery)
+
+    @property
+    def has_later_sets(self) -> bool:
+        """Tell whether an earlier run of this recovery has let a set follow the application's start."""
+        return bool(self._record.later)
+
+    async def restore_all(
+        self, sets: Sequence[RecoveredSet], outlines: Mapping[str, Awaitable[Catalogue | None]]
+    ) -> None:
+        """Restore these sets, or prepare for `fill` those that follow the application's start.
+
+        Each step is done for all sets before the next one, because one set may be inside another.
+        """
+        # Find the sets that have files for this moment.
+        ready: dict[str, Catalogue] = {}
+        for each in sets:
+            with _keeping_error(each):
+                outline = await outlines[each.name] if each.name in outlines else None
+                is_usable = outline is not None and has_usable_root(outline, self._moment)
+                catalogue = outline if outline and is_usable else await self._catalogue(each)
+                if self.has_files(each, catalogue):
+                    ready[each.name] = catalogue
+        sets = [each for each in sets if each.name in ready]
+
+        # Take a path for each.
+        retired = retired_sets(list(ready.values()), self._request.configured)
+        for each in sets:
+            each.retired = retired.get(each.name, "")
+            with _keeping_error(each):
+                self._paths.take(each, ready[each.name])
+                self._save(self._record)
+        self._choose_later(sets)
+
+        # Restore those that the application waits for.
+        for step in (self.set_aside, self.restore):
+            for each in sets:
+                if each.into and not each.follows and not each.error:
+                    with _keeping_error(each):
+                        await step(each, await self._catalogue(each))
+
+        # Prepare the folders of the others.
+        for each in sets:
+            if each.into and each.follows:
+                with _keeping_error(each):
+                    guessed = self._has_unknown_parent(each.into, ready[each.name])
+                    await self.later.begin(each.into, ready[each.name], self._owners(each))
+                    if guessed:
+                        each.notes += guessed_parent_notes(each.into)
+
+    async def _catalogue(self, found: RecoveredSet) -> Catalogue:
+        """Return the set's whole list of files, which is read from the stores at the first call."""
+        if found.name not in self._catalogues:
+            self._catalogues[found.name] = await self._read_catalogue(found.name)
+        return self._catalogues[found.name]
+
+    def _choose_later(self, sets: Sequence[RecoveredSet]) -> None:
+        """Decide which of the large sets are restored after the application's start, and set their ``follows``.
+
+        A set that has begun to follow in an earlier run goes on, whatever the options are.
+        """
+        record = self._record
+        large = [each for each in sets if each.into and each.name not in self._catalogues]
+        for each in large:
+            path = str(each.into)
+            is_fresh = path == each.original and not each.resumed and path not in record.occupied + record.merged
+            is_inner = any(Path(other.original) in Path(path).parents for other in large)
+            if is_fresh and not is_inner and can_place_in(existing_parent(Path(path))):
+                record.later.append(path)
+                self._save(record)
+            elif path == each.original and path not in record.later + record.done:
+                self._progress.note(
+                    f"{each.name} is restored before the start: its path has files, is in another set, or is on a "
+                    "file system that cannot move a file without replacing one"
+                )
+        for each in sets:
+            each.follows = str(each.into) in record.later and str(each.into) not in record.done
+
+    async def fill(self, found: RecoveredSet) -> None:
+        """Restore the files of a set that follows the application's start; do nothing for any other set."""
+        if found.into is None or found.error or not found.follows:
+            return
+        catalogue = await self._catalogue(found)
+        await self._check_selection(found, catalogue)
+        found.restored, notes = await self.later.fill(found.into, catalogue, self._progress, self._owners(found))
+        found.follows = False
+        found.resumed = True
+        found.notes += notes
+        await self._conclude(found, found.restored, catalogue)
+
+    def _owners(self, found: RecoveredSet) -> str | None:
+        """Return whether the set's owners are restored by "name" or by "number"; None leaves that to the restore."""
+        return self._request.owners or self._request.configured_owners.get(found.name)
+
+    def has_files(self, found: RecoveredSet, catalogue: Catalogue) -> bool:
+        """Decide whether the stores have files of the set for this moment, and record in ``found`` what they lack.
+
+        Returns False for a set whose protection began later. Raises NotFound for any other set without files.
+        """
+        found.original = self._request.configured.get(found.name, catalogue.source)
+        found.incomplete = catalogue.incomplete(self._moment)
+        found.unstored = catalogue.unstored(self._moment)
+        if next(catalogue.select(self._moment), None):
+            return True
+        began = time_of(began_us(catalogue))
+        at = self._moment.at
+        if at and at < began and not catalogue.lost:
+            found.added_later = True
+            found.incomplete = f"{found.name} is protected only since {iso(began)}"
+            return False
+        raise NotFound(
+            found.incomplete or "the stores have none of its files for this moment",
+            hint=f"`threefold files restore {found.name} --into DIR` restores its newest state",
+        )
+
+    async def set_aside(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Move the existing files that differ from the stored set out of its path, before the set is restored.
+
+        This is done once, and only for a path that had files when it was taken.
+        """
+        if found.into is None or str(found.into) not in self._record.occupied:
+            return
+        reuse = self._request.reuse
+        merged = str(found.into) in self._record.merged
+        if reuse is None and not merged:
+            raise Refused(f"{shown_path(str(found.into))} {NOT_EMPTY}", hint="run the same command with --reuse")
+        root = found.into.resolve()
+        aside = self._aside / found.name
+        if root.is_dir() and not self._paths.can_keep_aside():
+            aside = root / _ASIDE_IN_SET / self._aside.parent.name
+        patterns = excluding(reuse.exclude.get(found.name, ()) if reuse else ())
+        sets = map(Path, (*self._record.taken, *self._request.configured.values()))
+        untouched = inside(root, (*sets, *self._paths.own_folders(), root / _ASIDE_IN_SET))
+        with disk_errors(root):
+            moved = await set_aside_differing(
+                root,
+                catalogue,
+                self._moment,
+                excluded=lambda name: name in untouched or patterns(name),
+                keep_others=merged,
+                aside=aside,
+                recovered=datetime.fromisoformat(self._marker.finished_at),
+                progress=self._progress,
+                links=self._links(found, root, catalogue),
+            )
+        if moved:
+            kind = "different file" if merged else "later or different file"
+            found.notes.append(f"moved {plural(moved, kind)} to {shown_path(str(aside))}")
+        self._compared.add(found.name)
+        self._record.occupied.remove(str(found.into))
+        self._save(self._record)
+
+    async def restore(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Write the set's files into the path that was taken for it, unless an earlier run has completed them."""
+        if found.into is None or found.error:
+            return
+        await self._check_selection(found, catalogue)
+        if str(found.into) in self._record.done and found.into.exists():
+            found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment)
+            await asyncio.to_thread(_remove_record, found.into)
+            return
+        if found.into.parent == self._request.folder:
+            with disk_errors(found.into.parent):  # private, because a parent folder may have protected the original
+                found.into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        guessed = self._has_unknown_parent(found.into, catalogue)
+        chosen = catalogue.select(self._moment)
+        is_first_merge = str(found.into) in self._record.merged and not found.resumed
+        existing = Existing.ADOPT if found.name in self._compared or is_first_merge else Existing.RESUME
+        found.restored = await restore_files(
+            catalogue.stores,
+            catalogue,
+            chosen,
+            found.into,
+            self._progress,
+            existing=existing,
+            trusted_before_ns=microseconds(self._now) * 1000 if found.name in self._compared else 0,
+            owners=self._owners(found),
+            all_must_fit=False,
+            links=self._links(found, found.into, catalogue),
+        )
+        await self._conclude(found, found.restored, catalogue)
+        if guessed:
+            found.notes += guessed_parent_notes(found.into)
+
+    async def _check_selection(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Report if an earlier run chose other files for the set. They stay, because the user may have changed them."""
+        digest = await asyncio.to_thread(_selection_digest, catalogue, self._moment)
+        found.superseded = self._record.selections.setdefault(str(found.into), digest) != digest
+        self._save(self._record)
+        if found.superseded:
+            found.notes.append("files may be missing or outdated: the stores have got newer ones since the earlier run")
+
+    async def _conclude(self, found: RecoveredSet, done: Restored, catalogue: Catalogue) -> None:
+        """Add the doubts and notes of a set's restore to its outcome, and mark the set as done if nothing is left.
+
+        A complete set needs no record of an unfinished restore, neither its own nor that of an earlier recovery, so
+        that record is removed.
+        """
+        found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=done.files)
+        found.notes += done.notes(has_option=True)
+        if found.into and found.written:
+            self._record.done.append(str(found.into))
+            self._save(self._record)
+            await asyncio.to_thread(_remove_record, found.into)
+
+    def _has_unknown_parent(self, path: Path, catalogue: Catalogue) -> bool:
+        """Decide whether restoring a set to ``path`` creates a parent folder whose owner and mode are not stored."""
+        in_a_set = any(str(each) in self._record.taken for each in path.parents)
+        is_stored = in_a_set or is_recorded(path.parent, catalogue.summary.parents)
+        return not is_stored and not os.path.lexists(path.parent)
+
+    def _links(self, found: RecoveredSet, root: Path, catalogue: Catalogue) -> frozenset[bytes]:
+        """Return the symbolic links in the set's folder through which the restore may write.
+
+        These are the links that the settings follow, and that the application's own folder still has. A restored link
+        is not among them.
+        """
+        keeps_content = self._request.reuse or str(found.into) in self._record.merged
+        is_own = str(found.into) == found.original and keeps_content
+        followed = self._request.follow.get(found.name, ()) if is_own else ()
+        links = followed_folders(root, followed)
+        return stored_as_folders(catalogue, self._moment, links)
+
+    def finish(self, sets: Sequence[RecoveredSet]) -> None:
+        """End the recovery of the files, by removing its state from the marker.
+
+        As root, this also gives a private folder that has only the sets to their owner, so that the application can use
+        it.
+        """
+        folder = self._request.folder
+        inside = [each.into for each in sets if each.into and each.into.parent == folder]
+        with suppress(OSError):
+            owners = {each.lstat().st_uid for each in inside} - {0}
+            private = folder.lstat().st_uid == 0 and folder.lstat().st_mode & 0o777 == 0o700
+            is_own_folder = private and folder != Path.home() and set(folder.iterdir()) == set(inside)
+            if is_own_folder and len(owners) == 1:
+                os.chown(folder, owners.pop(), -1)
+        self._save(None)
+
+    def _save(self, record: PendingFiles | None) -> None:
+        """Write the state of the files' recovery into the data folder's marker; None says that nothing remains."""
+        with disk_errors(self._request.data_dir), editing_marker(self._request.data_dir) as marker:
+            marker.files = record
+
+
+def _selection_digest(catalogue: Catalogue, moment: Moment) -> str:
+    """Return a digest of the paths and contents that the set has at this moment. Blocks."""
+    digest = hashlib.sha256()
+    for version, _ in catalogue.select(moment):
+        digest.update(b"%b\0%b\0" % (version.path, version.data))
+    return digest.hexdigest()
+
+
+def _remove_record(root: Path) -> None:
+    """Remove the record of an unfinished ``--files-later`` restore from a set's folder."""
+    with disk_errors(root):
+        remove_record(root)

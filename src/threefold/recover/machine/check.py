@@ -1,0 +1,179 @@
+"""Checks whether this machine can run a recovered server correctly.
+
+Every way to restore a database uses this check before it fetches data: `recover`, a drill, the past copy, the standby,
+and the methods for Patroni. The check says whether indexes may be wrong here; replay/indexes.py rebuilds them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import platform
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
+
+from threefold.kernel.errors import BadInput
+from threefold.kernel.output.progress import Progress
+from threefold.postgres.binaries import Binaries
+from threefold.protect.snapshot.database_needs import UNKNOWN_ORDER
+from threefold.recover.machine.offer import has_same_libraries, inspect_offer, offers_all
+from threefold.recover.machine.requirements import Effect, Lack, database_names, has_other_processor, lacks
+from threefold.recover.machine.sort_changes import Change, change_of
+from threefold.recover.machine.sort_probe import measure_here
+from threefold.storage.vault.server_record import Collation, ServerRecord
+
+
+class MachineLacks(BadInput, kind="BadInput"):
+    """The database needs something that this machine lacks."""
+
+    def __init__(self, found: Collection[Lack], way_out: str = "") -> None:
+        """Name everything in ``found`` that this machine lacks, with the commands that install it as the hint.
+
+        ``way_out`` is added to the hint, to say how to go on without installing.
+        """
+        commands = "\n".join(dict.fromkeys(each.command for each in found))
+        super().__init__(
+            f"this machine lacks {'; '.join(each.what for each in found)}",
+            hint=f"install it as root, and try again{way_out}:\n{commands}",
+        )
+
+
+@dataclass
+class MachineCheck:
+    """Compares this machine with the records of one old server: its installed software, and how it sorts text.
+
+    With ``tolerates``, a lack that leaves the server partly working is only named. ``way_out`` tells the user how to
+    allow that. ``is_copy`` says that the server is not for production, so its build may have less than the old one.
+    """
+
+    binaries: Binaries
+    progress: Progress
+    run_as: str | None = None
+    tolerates: bool = False
+    is_copy: bool = False
+    way_out: str = ""
+    records: list[ServerRecord] = field(default_factory=list)
+    _named: set[str] = field(default_factory=set)
+    _offers_all: bool = True
+    # How each collation behaves on this machine, by its definition. None says that it cannot be measured.
+    _here: dict[Collation, Collation | None] = field(default_factory=dict)
+
+    @property
+    def recorded(self) -> list[Collation]:
+        """Return the collations in all records of the old server, with their behaviour there."""
+        return [each for record in self.records for each in record.collations]
+
+    @property
+    def has_unknown_order(self) -> bool:
+        """Tell whether a machine whose sort order is not recorded may have built indexes."""
+        return any(each.sorting == UNKNOWN_ORDER for each in self.recorded)
+
+    @property
+    def other_processor(self) -> bool:
+        """Tell whether the old server ran on another kind of processor than this machine has."""
+        return any(has_other_processor(each, platform.machine()) for each in self.records)
+
+    async def add(self, record: ServerRecord | None, only: Collection[str] = ()) -> None:
+        """Add a record of the old server to the comparison, and check that this machine has what it needs.
+
+        If ``only`` names databases, just these are restored, and the needs of the others are ignored. Raises BadInput
+        for a lack that is not tolerated.
+        """
+        record = _of_databases(record or ServerRecord(), only)
+        if record not in self.records:
+            self.records.append(record)
+            await self.require(record)
+
+    def add_orders(self, records: Collection[ServerRecord], only: Collection[str] = ()) -> None:
+        """Add records of other machines that may have built indexes (sort_history.py), without checking their needs."""
+        self.records[:0] = (_of_databases(each, only) for each in records)
+
+    async def require(self, record: ServerRecord) -> None:
+        """Raise BadInput if this machine lacks something that the record needs, unless that lack is tolerated.
+
+        Each tolerated lack is named in a note, once.
+        """
+        found = await self.lacks(record)
+        tolerated = self._tolerated()
+        for text in (str(each) for each in found if each.effect in tolerated):
+            if text not in self._named:
+                self._named.add(text)
+                self.progress.note(text)
+        if blocking := [each for each in found if each.effect not in tolerated]:
+            can_go_on = all(each.effect is not Effect.UNUSABLE for each in blocking)
+            raise MachineLacks(blocking, f" ({self.way_out})" if can_go_on and self.way_out else "")
+
+    def _tolerated(self) -> set[Effect]:
+        """Return the effects of the lacks that are only named."""
+        if self.tolerates:
+            return {Effect.WORKS, Effect.MAY_FAIL, Effect.PARTLY_WORKS}
+        return {Effect.WORKS, Effect.MAY_FAIL} if self.is_copy else {Effect.WORKS}
+
+    async def lacks(self, record: ServerRecord) -> list[Lack]:
+        """List the locales, extensions, libraries and features that the record needs, and this machine lacks.
+
+        Raises BadInput if this machine's PostgreSQL cannot replay the log.
+        """
+        offer = await asyncio.to_thread(inspect_offer, self.binaries, record)
+        if record.installation:
+            self._offers_all &= await asyncio.to_thread(offers_all, offer, record.installation)
+        return lacks(record, offer)
+
+    async def differences(self) -> list[str]:
+        """Return a sentence for each recorded collation that sorts or changes case differently on this machine.
+
+        The first call takes about a second, because it measures the collations in an empty cluster.
+        """
+        unmeasured = {each.definition for each in self.recorded} - self._here.keys()
+        if unmeasured:
+            measured = await measure_here(self.binaries, self.run_as, unmeasured)
+            self._here |= {each: measured.get(each) for each in unmeasured}
+        users: dict[str, dict[str, None]] = {}
+        for database in (each for record in self.records for each in record.databases):
+            for each in database.collations:
+                if change := self._change(each):
+                    verb = "sorts" if change is Change.SORTING else "changes the case of"
+                    if self.has_unknown_order:
+                        verb = "may sort"
+                    users.setdefault(f"{verb} text by {each.locale} differently", {})[database.name] = None
+        return [f"this machine {what} (for {database_names([*names])})" for what, names in users.items()]
+
+    def differs_for(self, provider: str) -> bool:
+        """Tell whether a provider, such as the C library or ICU, may behave differently here. Follows `differences`."""
+        return self.has_unknown_order or any(self._change(each) for each in self.recorded if each.provider == provider)
+
+    async def may_sort_differently(self) -> bool:
+        """Decide whether an index of the old server may be wrong on this machine.
+
+        The answer is also yes if that is unknown, or if the libraries have other versions, which may affect objects
+        that are newer than the records.
+        """
+        if await self.differences() or self.other_processor or self.has_unknown_order or not self.records:
+            return True
+        if not all(each.sorting and self._here[each.definition] for each in self.recorded):
+            return True
+        return not all(
+            each.installation and has_same_libraries(self.binaries, each.installation) for each in self.records
+        )
+
+    async def is_like_the_old(self) -> bool:
+        """Decide whether this machine is so like the old one that the recovered databases need no inspection.
+
+        It has to sort alike, and to offer every extension and locale of the old machine, because a database may have
+        begun to use one since it was recorded.
+        """
+        all_read = all(each.extensions is not None for record in self.records for each in record.databases)
+        return all_read and self._offers_all and not await self.may_sort_differently()
+
+    def _change(self, recorded: Collation) -> Change:
+        """Return how a recorded collation behaves differently here; one that was not measured counts as unchanged."""
+        here = self._here.get(recorded.definition)
+        if here is None:
+            return Change.NONE
+        measured = [each for each in self.recorded if each.sorting != UNKNOWN_ORDER]
+        return change_of(replace(here, version=recorded.version), measured)
+
+
+def _of_databases(record: ServerRecord, only: Collection[str]) -> ServerRecord:
+    """Reduce a record to the databases that are restored. If ``only`` names none, all are."""
+    restored = [each for each in record.databases if each.name in {*only, "postgres"}]
+    return replace(record, databases=restored) if only else record

@@ -1,0 +1,121 @@
+"""Checks whether the log reaches a target time, by reading its last commits before the restore.
+
+A recovery to a time ends before the first later commit, and fails if the log has none. An idle database writes no
+commits: its last state is also its state at any later time, as long as the leader was receiving its WAL. The leader's
+last beacon says until when, also after a disaster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.timed_records import commit_times
+from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.replay_plan import Plan, checked_end, usable_snapshots
+from threefold.recover.plan.targets import Time
+from threefold.recover.point.protected_server import FRESH, LeaderReport
+from threefold.storage.vault.manifest import Summary
+
+_FIRST_READ_BYTES: Final = 1024 * 1024
+_GROWTH: Final = 8
+_MAX_WINDOW_BYTES: Final = 64 * 1024 * 1024
+_MAX_READ_BYTES: Final = 1024 * 1024 * 1024
+
+
+async def check_end(
+    plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> Plan:
+    """Check that the log reaches the plan's target time, and return the plan, marked as idle if that is needed.
+
+    A plan for another kind of target is returned unchanged. Raises BadInput if the log ends before the time.
+
+    ``report`` is the leader's last beacon. It is None if ``log`` is an earlier part, because the leader writes only the
+    newest one. The caller has to read ``report`` and ``now`` before it opens the log.
+    """
+    if not isinstance(plan.target, Time):
+        return plan
+    usable = usable_snapshots(snapshots, log.extent)
+    if plan.target.at <= (proven := complete_until(None, log.extent.end, usable, report, now)):
+        return checked_end(plan, None, proven)
+    try:
+        newest = await _newest_commit(plan, log)
+    except (Damaged, NotFound, Unavailable):
+        return plan  # the recovery reads the same bytes and reports the error with more details
+    return checked_end(plan, newest, complete_until(newest, log.extent.end, usable, report, now))
+
+
+async def last_moment(
+    plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> datetime | None:
+    """Return the latest target time that a recovery from this log accepts, also if the leader fails right now.
+
+    This is the limit of `check_end`. Returns None if the log's last commit cannot be read.
+    """
+    try:
+        newest = await _newest_commit(plan, log)
+    except (Damaged, NotFound, Unavailable):
+        return None
+    return complete_until(
+        newest, log.extent.end, usable_snapshots(snapshots, log.extent), report, report.at if report else now
+    )
+
+
+def complete_until(
+    newest: datetime | None, end: Lsn, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> datetime:
+    """Return the time up to which the log, which ends at ``end``, is known to have every commit of the primary.
+
+    It is the latest of these: the log's ``newest`` commit, the stop of a snapshot that the log covers, and a time at
+    which the leader's ``report`` shows that the log was complete. The result is rounded up, because commands print
+    times in whole seconds.
+
+    A recent report counts until ``now`` only if commits wait for the stores. Otherwise the leader may have been lost
+    since then, and the primary may have confirmed commits that the stores lack.
+    """
+    known = [each.stopped for each in snapshots if each.stop <= end]
+    if newest is not None:
+        known.append(newest)
+    if report is not None and report.wal_end is not None and report.wal_end[1] <= end:
+        known.append(report.wal_end[0])
+    if report is not None and report.streaming and (report.confirmed or end) <= end:
+        holds_until_now = abs(now - report.at) <= FRESH and not report.confirms_early
+        known.append(now if holds_until_now else report.at)
+    return max(known).replace(microsecond=0) + timedelta(seconds=1)
+
+
+def needs_later_report(report: LeaderReport, target: datetime) -> bool:
+    """Decide whether the leader's next report may show that the log reaches ``target``, which this one does not."""
+    return report.streaming and report.confirms_early and report.at < target <= report.at + FRESH
+
+
+async def _newest_commit(plan: Plan, log: OpenLog) -> datetime | None:
+    """Find the time of the last commit in the plan's WAL, as `newest_commit_in` does."""
+    return await newest_commit_in(log, plan.start, plan.end, plan.snapshot.segment_size)
+
+
+async def newest_commit_in(log: OpenLog, first: Lsn, last: Lsn, segment_size: int) -> datetime | None:
+    """Find the time of the last commit in the WAL from ``first`` to ``last``, by reading backwards in growing windows.
+
+    Returns None if that WAL has no commit. Raises Unavailable if the search would take too long.
+
+    No window spans two WAL segments: after a switch record, the rest of a segment is zeros, and the search for records
+    cannot continue there.
+    """
+    end = last
+    size = _FIRST_READ_BYTES
+    while end > first:
+        if last - end > _MAX_READ_BYTES:
+            raise Unavailable("the last commit is too far from the log's end")
+        start = Lsn(max(first, (end - 1) // size * size))
+        until = Lsn(min(last, end + _FIRST_READ_BYTES))  # a record may begin in one window and end in the next
+        data = b"".join([part async for _, _, part in log.read(start, until)])
+        times = commit_times(data, start=start, segment_size=segment_size)
+        if times:
+            return max(times)
+        end = start
+        size = min(size * _GROWTH, _MAX_WINDOW_BYTES, segment_size)
+    return None

@@ -1,0 +1,152 @@
+"""Says what a machine that has nothing needs to reach each store, and to trust it."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel import local_files
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import in_image
+from threefold.kernel.output.words import together
+from threefold.recover.machine.needs import Need
+from threefold.recover.sheet.authorities import BEGIN, MAX_PRINTED, own_authorities, read_certificates
+from threefold.recover.sheet.page import SheetStore
+from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
+from threefold.settings.sections.desk import Desk
+from threefold.settings.sections.places import has_private_address
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.store import Store
+
+_OWN_FILE: Final = "own.pem"
+_CHECKSUM_DIGITS: Final = 16
+_AZURE_ACCOUNT: Final = re.compile(r"[a-z0-9]{3,24}")
+
+
+def stores_on_sheet(settings: Settings) -> list[Store]:
+    """List the stores, without one that is being replaced or whose address is unknown."""
+    leaving = {store.replaces for store in settings.store}
+    return [each for each in settings.store if each.name not in leaving and not each.url.startswith(UNKNOWN_BUCKET)]
+
+
+def disk_of(settings: Settings, store: Store) -> Path | None:
+    """Return the folder of a store that `threefold up` serves, and None for any other store."""
+    if store.folder is not None:
+        return settings.path(store.folder)
+    is_own = store.provider == f"own-{store.name}" and (store.endpoint or "").startswith("http://127.0.0.1:")
+    return settings.folder / local_files.STORAGE / store.name if is_own else None
+
+
+def certificate_file(store: Store) -> str:
+    """Name the file with the store's certificate authority on the new machine; "" if it needs none."""
+    needs_file = store.ca_file or (_relies_on_machine(store) and has_private_address(store) and own_authorities())
+    return f"{store.name}.pem" if needs_file else ""
+
+
+def _relies_on_machine(store: Store) -> bool:
+    """Decide whether only the machine's authorities vouch for a store's endpoint."""
+    return (store.endpoint or "").startswith("https:") and not store.ca_file
+
+
+def argument_of(settings: Settings, store: Store, ca_file: str = "") -> str:
+    """Return the value of ``--store``."""
+    return str(disk_of(settings, store) or store_argument(store, ca_file=ca_file))
+
+
+def certificates_of(settings: Settings, store: Store | Desk) -> str:
+    """Read the certificates of a section's ca_file, without any private key that it also has. Raises BadInput."""
+    return "".join(read_certificates(settings.path(store.ca_file))) if store.ca_file else ""
+
+
+def checksum(text: str) -> str:
+    """Return the beginning of what sha256sum prints for this text."""
+    return sha256(text.encode()).hexdigest()[:_CHECKSUM_DIGITS]
+
+
+def certificate_needs(settings: Settings) -> list[Need]:
+    """List the commands that write the stores' certificate authorities. Stores with the same one share a command."""
+    users: dict[str, list[Store]] = {}
+    uncertain = []  # a public name does not show who has signed its certificate
+    for store in stores_on_sheet(settings):
+        if certificate_file(store):
+            users.setdefault(_authority_of(settings, store), []).append(store)
+        elif _relies_on_machine(store):
+            uncertain.append(store.name)
+    needs = [_certificate_need(text, stores) for text, stores in users.items()]
+    if uncertain and (own := own_authorities()):
+        path = f"/{_OWN_FILE}" if in_image() else _OWN_FILE
+        what = (
+            f"Only if step 3 rejects the certificate of {' or '.join(uncertain)}: the old machine's own certificate "
+            f"authority, as {_OWN_FILE}, with `&ca_file={path}` at the end of that store's address"
+        )
+        if in_image():
+            what += f', and `--volume "$PWD{path}:{path}"` after `run`'
+        needs.append(_typed(what, own, [_OWN_FILE]))
+    return needs
+
+
+def _authority_of(settings: Settings, store: Store) -> str:
+    """Return the certificates to print for a store, or "" if they cannot be read: a ca_file may follow `init`."""
+    with suppress(ThreefoldError):
+        return certificates_of(settings, store) if store.ca_file else own_authorities()
+    return ""
+
+
+def _certificate_need(text: str, stores: list[Store]) -> Need:
+    files = [certificate_file(each) for each in stores]
+    what = f"The certificate authority of {together([each.name for each in stores])}, as {together(files)}"
+    if not 0 < text.count(BEGIN) <= MAX_PRINTED:
+        originals = together(sorted({f"`{each.ca_file}`" for each in stores}))
+        return Need(f"{what}. This sheet cannot show it: keep a copy of {originals} with the store's key")
+    return _typed(what, text, files)
+
+
+def _typed(what: str, text: str, files: list[str]) -> Need:
+    """Return the command that writes certificates from paper into these files, with a check for typing errors."""
+    how = f"Use a copy if you have one. Otherwise scan or type this; its output must begin with `{checksum(text)}`"
+    return Need(f"{what}. {how}", f"tee {' '.join(files)} <<'EOF' | sha256sum\n{text}EOF")
+
+
+def described(settings: Settings, store: Store) -> SheetStore:
+    """Describe where a store is, and what opens it."""
+    if disk := disk_of(settings, store):
+        return SheetStore(store.name, str(disk), "a disk of the protected machine; it needs no key", has_key=False)
+    notes = [login_of(settings, store)]
+    if store.is_sftp:
+        return SheetStore(store.name, store.url, f"{notes[0]}; host key {store.host_key}", has_key=True)
+    if _relies_on_machine(store) and has_private_address(store) and not certificate_file(store):
+        notes.append("its certificate authority, if that is your own")
+    address = " at ".join(filter(None, (store.url, store.endpoint or store.region)))
+    return SheetStore(store.name, address, "; ".join(notes), has_key=True)
+
+
+def login_of(settings: Settings, store: Store) -> str:
+    """Say which secret opens a store, with the variables that can hold it."""
+    key, secret = variables_of(store.name)
+    if store.password:
+        return f"the user's password ({secret})"
+    if store.private_key:
+        passphrase = f" and its passphrase ({secret})" if store.key_passphrase else ""
+        return f"the file of the user's private key ({key}){passphrase}"
+    identity = "an identity that the new machine can use"
+    if store.url.startswith("az:"):
+        proof = f"its key ({secret})" if store.secret else identity
+        return f"the storage account {_azure_account(settings, store)}({key}), and {proof}"
+    if not store.secret:
+        return identity
+    if store.url.startswith("gs:"):
+        return f"the JSON key of its service account ({secret})"
+    return f"its access key ({key}, {secret})"
+
+
+def _azure_account(settings: Settings, store: Store) -> str:
+    """Return the account's name with a blank after it, or "". It is a part of the address, and no secret."""
+    if lacks_credentials(settings, store):
+        return ""
+    with suppress(ThreefoldError):
+        if store.access_key_id and _AZURE_ACCOUNT.fullmatch(name := settings.secret(store.access_key_id)):
+            return f"{name} "
+    return ""

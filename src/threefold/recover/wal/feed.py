@@ -1,0 +1,132 @@
+"""Keeps the fetch of a long log a little ahead of its replay, and deletes the segments that were replayed.
+
+The fetch reports what it has placed in ``pg_wal``, and waits while it is more than a window ahead. PostgreSQL asks for
+each segment before it reads it (replay/overlap.py), and waits until that segment is before the horizon (horizon.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.binaries import Account
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.wal.horizon import HorizonSearch, obstacle
+from threefold.recover.wal.pg_wal import delete_before
+from threefold.recover.wal.restored_wal import Horizon
+
+_WINDOW_SEGMENTS: Final = 16
+_MAX_WINDOW_BYTES: Final = 256 * 2**20
+_STEPS_IN_A_WINDOW: Final = 8
+
+
+def window_bytes(segment_size: int) -> int:
+    """Return how many bytes of WAL the fetch may be ahead of the replay.
+
+    A shorter log is fetched completely before the replay begins.
+    """
+    return max(min(_WINDOW_SEGMENTS * segment_size, _MAX_WINDOW_BYTES), segment_size)
+
+
+def room_needed(plan: Plan) -> int:
+    """Return the disk space, in bytes, for the WAL of a replay that deletes the segments behind it.
+
+    This includes the WAL that was written during the snapshot, which stays until the replay has passed all of it.
+    """
+    size = plan.snapshot.segment_size
+    return min(plan.min_wal_room, plan.snapshot.stop - plan.start + window_bytes(size) * 3 // 2 + 4 * size)
+
+
+class WalFeed:
+    """Coordinates the fetch of a long log with its replay, so that each waits for the other.
+
+    The fetch calls `placed` and `complete`; `wanted` and `delete_replayed` are called for PostgreSQL's requests.
+    ``owner`` is the user of the server that reads the segments. ``on_obstacle`` gets the statement and the position
+    from which on the log has to be fetched completely. Segments are deleted only after the caller has set ``deletes``.
+    """
+
+    def __init__(self, pg_wal: Path, plan: Plan, owner: Account, on_obstacle: Callable[[str, Lsn], None]) -> None:
+        """Start at the beginning of the plan's WAL, with no segment placed, requested or deleted yet."""
+        self.owner = owner
+        self.deletes = False
+        self.is_full = asyncio.Event()  # the fetch has waited for the replay, which may therefore begin
+        self._pg_wal = pg_wal
+        self._plan = plan
+        self._on_obstacle = on_obstacle
+        self._size = plan.snapshot.segment_size
+        self._search = HorizonSearch(pg_wal, plan)
+        self._horizons: deque[Lsn] = deque()  # the horizons that the replay has not passed yet
+        self._released = self._asked = self._deleted = plan.start
+        self._is_complete = False
+        self._changed = asyncio.Condition()
+
+    @property
+    def horizon(self) -> Horizon:
+        """Return the point up to which PostgreSQL may replay while the fetch goes on."""
+        return self._search.horizon
+
+    @property
+    def is_long(self) -> bool:
+        """Tell whether the planned log exceeds the window, so that the replay will probably begin during the fetch."""
+        return self._plan.end - self._plan.start > window_bytes(self._size)
+
+    async def placed(self, end: Lsn, found: Sequence[WholeRecord]) -> None:
+        """Release more WAL to the replay after the fetch has written up to ``end``, and wait if it is too far ahead.
+
+        ``found`` has the records that `WalScan` has kept so far. After an obstacle, nothing more is released, and the
+        fetch no longer waits.
+        """
+        window = window_bytes(self._size)
+        whole = Lsn(end - end % self._size)
+        is_worth_a_search = whole - self._search.searched >= window // _STEPS_IN_A_WINDOW
+        if self._search.obstacle or not is_worth_a_search:
+            return
+        await asyncio.to_thread(self._search.advance, whole, found)
+        if stopped_by := self._search.obstacle:
+            self._on_obstacle(obstacle(stopped_by), stopped_by.record.start)
+        async with self._changed:
+            self._released = self.horizon.until
+            self._horizons.append(self._released)
+            self._changed.notify_all()
+            while self._released - self._asked > window:
+                self.is_full.set()
+                await self._changed.wait()
+
+    async def complete(self) -> None:
+        """Let the replay read all of the WAL. Call this when the WAL in ``pg_wal`` ends at the target."""
+        async with self._changed:
+            self._is_complete = True
+            self._changed.notify_all()
+
+    async def wanted(self, segment: Lsn) -> None:
+        """Wait until PostgreSQL may look for the segment that begins at ``segment``.
+
+        If the file is missing after that, PostgreSQL ends its replay. Raises Damaged for a segment that was already
+        deleted.
+        """
+        if segment < self._deleted:
+            raise Damaged(f"PostgreSQL asks again for the WAL at {segment}, which was deleted", hint="report this")
+        async with self._changed:
+            self._asked = segment
+            self._changed.notify_all()
+            await self._changed.wait_for(lambda: self._is_complete or segment < self._released)
+
+    async def delete_replayed(self) -> None:
+        """Delete the replayed segments that PostgreSQL cannot need again.
+
+        PostgreSQL first reads the snapshot's checkpoint, and goes back from there. After the snapshot's end, it goes
+        back only to the start of a record. A record that begins before a horizon ends in the segment after it.
+        """
+        before = self._deleted
+        if not self.deletes or self._asked <= self._plan.snapshot.stop + self._size:
+            return
+        while self._horizons and self._horizons[0] + self._size < self._asked:
+            self._deleted = self._horizons.popleft()
+        if self._deleted > before:
+            await asyncio.to_thread(delete_before, self._pg_wal, self._deleted, self._size)

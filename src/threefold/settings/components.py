@@ -1,0 +1,377 @@
+"""Builds the components of a process from the settings; other code receives them as arguments (ARCHITECTURE.md).
+
+The components are the clock, the observed stores, the encryption keys, PostgreSQL's programs and the connection strings
+of the sites. The code that receives them does not read the settings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from itertools import combinations
+from pathlib import Path
+
+from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.features.failover.switching.stale_switch import StaleSwitchMonitor
+from threefold.features.failover.switching.steps import StepKind
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
+from threefold.kernel.disk.variables_file import refresh_variables
+from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.features import FeatureGate
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.report import log_event
+from threefold.postgres.binaries import Binaries, find_binaries
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.protect.guard.guard_wiring import dsn_outside_switch
+from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, slot_name
+from threefold.protect.registry.feature_registry import Registry
+from threefold.protect.registry.registration import registered
+from threefold.settings.in_use import fingerprints
+from threefold.settings.master_keys import load_keyring
+from threefold.settings.no_credentials import (
+    StoreWithoutCredentials,
+    credential_hint,
+    how_to_give,
+    key_variables,
+    keys_to_enter,
+    lacks_credentials,
+    missing_identity,
+)
+from threefold.settings.sections.sections import Settings, Site
+from threefold.settings.sections.store import Store
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, StoreReplacedError
+from threefold.storage.stores.health import HealthBook, StoreOperation
+from threefold.storage.stores.locking import LockingStore
+from threefold.storage.stores.new_keys import KeyFollower
+from threefold.storage.stores.observed import ObservedStore
+from threefold.storage.stores.opening import StoreConfig, await_turns, open_store, shares_objects
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.traffic.traffic_recorder import TrafficRecorder
+
+_MIN_CALM_SITE_GONE_S = 8.0
+_NOTICE_TIMEOUT_S = 2.0
+_MEMBERSHIP_TIMEOUT_S = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class Components:
+    """The components that one process works with."""
+
+    settings: Settings
+    clock: Clock
+    stores: Mapping[str, ObservedStore]  # the members: a quorum is counted among them
+    health: HealthBook
+    keyring: Keyring
+    recorder: TrafficRecorder
+    membership: Membership = INITIAL_MEMBERSHIP  # `stores` was chosen by it
+    all_stores: Mapping[str, ObservedStore] = field(default_factory=dict)  # every store in the settings
+
+    @property
+    def registry(self) -> Registry:
+        """The processes of this system, and the features that they know."""
+        return Registry(self.stores, self.keyring, self.clock)
+
+    def binaries(self, major: int | None) -> Binaries:
+        """Find PostgreSQL's programs of that major version. Raises BadInput, NotFound."""
+        configured = self.settings.recovery.binaries
+        return find_binaries(major, self.settings.path(configured) if configured else None)
+
+
+@asynccontextmanager
+async def open_parts(
+    settings: Settings,
+    *,
+    opener: Opener | None = None,
+    ask: Callable[[], Opener | None] = lambda: None,
+    verb: str = "",
+    two_suffice: bool = False,
+) -> AsyncIterator[Components]:
+    """Open the stores and read the keys; close the stores on exit.
+
+    ``verb``: the command whose store requests are counted and recorded (storage/traffic/traffic_recorder.py). Without
+    it they are not recorded. The process also registers under it (protect/registry/registration.py).
+
+    ``opener`` opens the wrapped copy of the keys in the stores, for a site without the key file. Without ``opener`` and
+    key file, the environment provides the secret (master_keys.py), or ``ask`` prompts the user for it.
+
+    ``two_suffice``: accept settings that name only two of the members. Both are then needed for every decision.
+    """
+    async with (
+        open_unchecked(settings, opener, ask) as unchecked,
+        with_members(unchecked, verb=verb, two_suffice=two_suffice) as parts,
+    ):
+        yield parts
+
+
+@asynccontextmanager
+async def open_unchecked(
+    settings: Settings, opener: Opener | None = None, ask: Callable[[], Opener | None] = lambda: None
+) -> AsyncIterator[Components]:
+    """Open all stores of the settings, without asking which of them are the members. Raises as `load_keyring`.
+
+    This writes nothing, and also works with outdated settings. It serves a status, and the search for a successor.
+    """
+    async with open_stores(settings) as (all_stores, health, clock):
+        # The joining store may hold another log's keys, so it is left out here.
+        known = {name: store for name, store in all_stores.items() if name != named_stores(settings).joining}
+        keyring = await load_keyring(settings, known, clock, opener=opener, ask=ask)
+        recorder = TrafficRecorder("status", all_stores, health, keyring, clock)
+        yield Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores)
+
+
+@asynccontextmanager
+async def with_members(
+    unchecked: Components, *, verb: str = "", two_suffice: bool = False
+) -> AsyncIterator[Components]:
+    """Narrow the result of `open_unchecked` down to the members. The options are those of `open_parts`.
+
+    Raises Refused if the settings lack a member, and BadInput if the key file is outdated.
+    """
+    settings, keyring, clock = unchecked.settings, unchecked.keyring, unchecked.clock
+    named = named_stores(settings)
+    if settings.system.as_of:
+        verb = ""  # such stores take no registration and no counts
+    membership = await read_membership(unchecked.all_stores, keyring, clock)
+    members = [name for name in named.stores if name in membership.stores]
+    voters = members if two_suffice and len(members) >= QUORUM else named.voters(membership)
+    stores = {name: unchecked.all_stores[name] for name in voters}
+    recorder = TrafficRecorder(verb, stores, unchecked.health, keyring, clock)
+    keeping = asyncio.create_task(recorder.run())
+    try:
+        async with registered(verb, stores, keyring, clock, fingerprints(verb, settings, keyring)):
+            yield replace(unchecked, stores=stores, recorder=recorder, membership=membership)
+    finally:
+        await cancel_and_wait(keeping)
+        await recorder.flush()
+
+
+async def read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:
+    """The newest membership that the stores report within the timeout, else the initial one.
+
+    An outdated membership is safe: an operation that needs a quorum of the log detects it, and raises
+    StoreReplacedError.
+    """
+    try:
+        return await Driver(stores, clock).run(newest_announcement(tuple(stores), keyring), timeout_s=_NOTICE_TIMEOUT_S)
+    except Unavailable:
+        return INITIAL_MEMBERSHIP
+
+
+def calm_gate(parts: Components) -> FeatureGate | None:
+    """Return the feature gate by which a `Monitor` may let its sentinel be calm.
+
+    Returns None with a short site_gone: the last report of a calm sentinel would outlast it.
+    """
+    return parts.registry.gate if parts.settings.failover.site_gone.total_seconds() >= _MIN_CALM_SITE_GONE_S else None
+
+
+async def check_membership(parts: Components) -> None:
+    """Check that the stores of `parts` are still the members. Raises StoreReplacedError, Unavailable."""
+    procedure = newest_announcement(tuple(parts.stores), parts.keyring)
+    now = await Driver(parts.stores, parts.clock).run(procedure, timeout_s=_MEMBERSHIP_TIMEOUT_S)
+    if now.generation > parts.membership.generation:
+        raise StoreReplacedError(now)
+
+
+def named_stores(settings: Settings) -> ConfiguredStores:
+    """The names of the stores in the settings, and which store replaces which."""
+    joining = next((store for store in settings.store if store.replaces), None)
+    names = tuple(store.name for store in settings.store)
+    return ConfiguredStores(names, joining.replaces or "", joining.name) if joining else ConfiguredStores(names)
+
+
+@asynccontextmanager
+async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, ObservedStore], HealthBook, Clock]]:
+    """Open every store in the settings, and follow changes of their keys; close them on exit."""
+    configs = store_configs(settings)
+    clock = SystemClock()
+    health = HealthBook(config.name for config in configs)
+    stores = {
+        config.name: ObservedStore(_locking(settings, open_configured(settings, config), clock), clock, health)
+        for config in configs
+    }
+    followers = [_key_follower(settings, stores[config.name], config, clock) for config in configs]
+    following = [asyncio.create_task(each.run()) for each in followers]
+    try:
+        await await_turns(configs)
+        yield stores, health, clock
+    finally:
+        await cancel_and_wait(*following)
+        for store in stores.values():
+            await store.close()
+
+
+def _key_follower(settings: Settings, opened: ObservedStore, config: StoreConfig, clock: Clock) -> KeyFollower:
+    """Create what gives the opened store its new keys."""
+    store = next(each for each in settings.store if each.name == config.name)
+
+    def read_config() -> StoreConfig:
+        refresh_variables(key_variables(store.url, store.access_key_id, store.secret, store.key_passphrase))
+        return config_of(settings, store)
+
+    def open_client(new: StoreConfig) -> ObjectStore:
+        return _locking(settings, open_configured(settings, new), clock)
+
+    return KeyFollower(opened, config, read_config, open_client, clock, log_event)
+
+
+def open_configured(settings: Settings, config: StoreConfig) -> ObjectStore:
+    """Open a store of `store_configs` without connecting. Raises BadInput."""
+    store = next(each for each in settings.store if each.name == config.name)
+    if lacks_credentials(settings, store):
+        return StoreWithoutCredentials(store.name, credential_hint(settings, store))
+    if hint := missing_identity(config):
+        return StoreWithoutCredentials(store.name, hint)
+    return open_store(config)
+
+
+def _locking(settings: Settings, store: ObjectStore, clock: Clock) -> ObjectStore:
+    if store.name not in settings.locked_stores or settings.system.as_of:
+        return store
+    return LockingStore(store, clock, settings.locks.period)
+
+
+def store_configs(settings: Settings) -> list[StoreConfig]:
+    """The configuration of every store. Raises BadInput where two stores have the same location."""
+    configs = [config_of(settings, store) for store in settings.store]
+    for one, other in combinations(configs, 2):
+        if shares_objects(one, other):
+            raise BadInput(
+                f"stores {one.name} and {other.name} have the same location, which would hold both copies",
+                hint="give each store its own bucket, preferably at another provider",
+            )
+    return configs
+
+
+def config_of(settings: Settings, store: Store) -> StoreConfig:
+    """Read the store's key, and return its configuration. Raises BadInput, Refused."""
+    return StoreConfig(
+        name=store.name,
+        # The system's name is part of the path, so that several CRMs can share three buckets.
+        url=f"{store.url.rstrip('/')}/{settings.system.name}",
+        endpoint=store.endpoint,
+        access_key_id=_credential(settings, store, store.access_key_id),
+        secret_access_key=_credential(settings, store, store.secret),
+        key_passphrase=_credential(settings, store, store.key_passphrase),
+        host_key=store.host_key,
+        region=store.region,
+        ca_file=settings.path(store.ca_file) if store.ca_file else None,
+        provider=store.provider,
+        allow_http=store.allow_http,
+        lock_mode=settings.locks.mode.upper(),
+        as_of=settings.system.as_of,
+    )
+
+
+def _credential(settings: Settings, store: Store, reference: str | None) -> str | None:
+    if reference is None:
+        return None
+    try:
+        return "" if lacks_credentials(settings, store) else settings.secret(reference)
+    except BadInput as error:
+        if reference in keys_to_enter(settings, store).values():
+            error.hint = f"enter the key of {store.name}: {how_to_give(settings, store)}"
+        raise
+
+
+def conninfo_of(settings: Settings, dsn: str, **more: str) -> str:
+    """The connection string of any site's PostgreSQL: all sites have the primary's roles and passwords.
+
+    It contains the password: pass it to libpq, never to a log or a command line.
+    """
+    system = settings.system
+    secret = {"password": settings.secret(system.password)} if system.password else {}
+    return checked_conninfo(dsn, **secret, **more)
+
+
+def primary_of(settings: Settings, dsn: str | None = None) -> PrimaryAddress:
+    """The connection string and the replication slot of the protected PostgreSQL. Each system has its own slot.
+
+    ``dsn``: the active site's, without the password; by default that of [system].
+    """
+    slot = slot_name(settings.system.name)
+    return PrimaryAddress(
+        dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot, agents=settings.files_standbys
+    )
+
+
+def site_of(settings: Settings, name: str | None) -> Site:
+    """The site of that name, by default the recovery site. Raises BadInput."""
+    sites = settings.sites()
+    found = next((site for site in sites if site.name == (name or sites[1].name)), None)
+    if found is None:
+        raise BadInput(
+            f"site {name} not found",
+            hint=f"the sites in threefold.toml are {' and '.join(site.name for site in sites)}",
+        )
+    return found
+
+
+def warm_site(settings: Settings) -> str:
+    """The site at which the settings ask for a running standby; "" if there is none."""
+    return settings.sites()[1].name if settings.recovery.standby == "warm" else ""
+
+
+def agent_lock(data_dir: Path) -> Path:
+    """The lock file that the agent of this data folder holds."""
+    return data_dir.with_name(f"{data_dir.name}.agent.lock")
+
+
+def journal_of(parts: Components, *, by: str = "") -> SwitchJournal:
+    """The journal of this system's switches. Before the first switch, the primary's site is active."""
+    primary, _ = parts.settings.sites()
+    return SwitchJournal(
+        parts.stores,
+        parts.keyring,
+        parts.clock,
+        primary_site=primary.name,
+        by=by,
+        membership=parts.membership,
+        after_switch=parts.settings.system.after_switch,
+    )
+
+
+def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = None) -> ReadActiveSite:
+    """A function that reads the active site from the journal, with the connection string of its PostgreSQL.
+
+    ``overdue`` abandons a switch whose agent has stopped carrying it out.
+    """
+    settings = parts.settings
+    sites = {site.name: site.dsn for site in settings.sites()}
+    journal = journal_of(parts)
+
+    async def where() -> ActiveSite:
+        switches = await journal.read()
+        if overdue is not None and await overdue.check(switches.newest):
+            switches = await journal.read()
+        last_promoted = next((each for each in reversed(switches.all) if each.took_over), None)
+        newest = switches.newest
+        site = last_promoted.target if last_promoted else next(iter(sites))
+        number = last_promoted.number if last_promoted else 0
+        dsn = dsn_outside_switch(settings, number, site) or switches.active(site).dsn or sites.get(site)
+        # Between ``promoting`` and ``serving`` no PostgreSQL takes writes, so there is nothing to protect.
+        promoting = last_promoted is not None and last_promoted.last.kind is StepKind.PROMOTING
+        return ActiveSite(
+            site=site,
+            primary=primary_of(settings, dsn) if dsn else None,
+            under_way=promoting or (newest is not None and newest.under_way),
+            switch=number,
+            newest=newest.number if newest else 0,
+        )
+
+    return where
+
+
+def write_requests(parts: Components) -> dict[str, int]:
+    """The number of requests that created or overwrote an object, by store, since the start. They cost the most."""
+    return {
+        name: store.requests(StoreOperation.CREATE, StoreOperation.WRITE)
+        for name, store in (parts.all_stores or parts.stores).items()
+    }

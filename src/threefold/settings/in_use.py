@@ -1,0 +1,31 @@
+"""Describes the settings and keys that a service reads only at its start, so that a later change can be noticed."""
+
+from __future__ import annotations
+
+import hmac
+from typing import Final
+
+from threefold.kernel.crypto.keys import Keyring
+from threefold.settings.sections.sections import Settings
+
+FOLDER: Final = "folder"
+# The sections of each role, besides [system] and the stores. A role that is absent follows the file by itself.
+_SECTIONS: Final = {
+    "protect": ("recovery", "failover", "snapshot", "locks", "alerts", "catch_up", "source"),
+    "sentinel": ("recovery", "failover", "alerts"),
+    "watch": ("records", "alerts"),
+}
+
+
+def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, str]:
+    """Return a keyed digest of each part that this role uses, under the name by which a message calls the part."""
+    if role not in _SECTIONS:
+        return {}
+    used = {f"[{name}]": repr(getattr(settings, name)) for name in _SECTIONS[role]}
+    used |= {f"store {each.name}": repr(each.model_copy(update={"replaces": None})) for each in settings.store}
+    used["[alerts]"] += settings.alerts.phone or ""  # not in the repr, so the digests of earlier releases stay equal
+    used["[system]"] = repr(settings.system.model_copy(update={"accept": ()}))
+    used["the master key"] = f"{keyring.key_id} {keyring.newest}"
+    used[FOLDER] = str(settings.folder)
+    key = keyring.subkey("settings in use", keyring.founding)
+    return {name: hmac.digest(key, text.encode(errors="replace"), "sha256")[:6].hex() for name, text in used.items()}

@@ -1,0 +1,175 @@
+"""A store whose access key was not given: `init --from-stores` leaves the files of its key empty.
+
+Such a store gets no request, also none with the machine's own identity. Every answer is "unknown" (invariant 7).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from threefold.kernel import local_files
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.notes import StoreAway
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.store import Store
+from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
+from threefold.storage.stores.address import StoreConfig, location_of
+from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY, identity_of
+from threefold.storage.stores.store import Unknown
+
+UNKNOWN_BUCKET: Final = "s3://address-unknown"  # the url of a store that the log of an earlier release does not name
+
+
+def lacks_credentials(settings: Settings, store: Store) -> bool:
+    with suppress(ThreefoldError):  # a missing file is an error of its own
+        reference = store.secret or ""
+        return reference.startswith("file:") and not settings.secret_bytes(reference).strip()
+    return False
+
+
+def keys_to_enter(settings: Settings, store: Store) -> dict[str, str]:
+    """Return the references of a replacing store that lead to nothing yet, for which `store replace` asks."""
+    if not store.replaces or store.is_served_here:
+        return {}
+    return {key: reference for key, reference in store.references.items() if _is_unset(settings, reference)}
+
+
+def _is_unset(settings: Settings, reference: str) -> bool:
+    kind, _, name = reference.partition(":")
+    if kind == "env":
+        return name not in os.environ
+    with suppress(OSError):  # this user may not look, which is reported where the secret is read
+        return bool(re.fullmatch(rf"{local_files.SECRETS}/[\w.-]+", name)) and not (settings.folder / name).exists()
+    return False
+
+
+def key_variables(url: str, key_id: str | None, secret: str | None, passphrase: str | None = None) -> set[str]:
+    """Return the environment variables that can hold the key of a store with these settings."""
+    named = {each.removeprefix("env:") for each in (key_id, secret, passphrase) if each and each.startswith("env:")}
+    return named if secret else named.union(IDENTITY.get(url.partition(":")[0], ()))
+
+
+def missing_identity(config: StoreConfig) -> str:
+    """Return a hint if a client would ask a cloud's metadata service only because its key is missing, or else "".
+
+    That is so in a service that was installed with a key. An endpoint is no such sign: it can be a gateway to AWS.
+    """
+    place = location_of(config)
+    if config.secret_access_key is not None or identity_of(place.scheme):
+        return ""
+    if expected := sorted(IDENTITY[place.scheme].intersection(os.environ.get(EXPECTED_IDENTITY, "").split())):
+        return f"write {' and '.join(expected)} into threefold.env, or run `threefold service install` again"
+    return ""
+
+
+def variables_of(name: str) -> tuple[str, str]:
+    """The environment variables from which `threefold init` reads the key of the store with this name."""
+    prefix = name.upper().replace("-", "_")
+    return f"{prefix}_KEY", f"{prefix}_SECRET"
+
+
+def store_argument(store: Store, *, ca_file: str = "") -> str:
+    """The value of ``--store`` for this store. It has no secret."""
+    values = {"name": store.name, "endpoint": store.endpoint, "region": store.region, "ca_file": ca_file}
+    values |= {"allow_http": "true" if store.allow_http else "", "host_key": store.host_key}
+    query = "&".join(f"{key}={quote(value, safe=':/[]+,')}" for key, value in values.items() if value)
+    return f"{store.url}?{query}"
+
+
+def how_to_give(settings: Settings, store: Store) -> str:
+    """The command that adds the credentials to the folder."""
+    if keys_to_enter(settings, store):
+        return f"threefold store replace {store.replaces} --dry-run"
+    address = f"URL?name={store.name}" if store.url.startswith(UNKNOWN_BUCKET) else store_argument(store)
+    folder = Path(settings.folder).absolute()
+    return shlex.join(["threefold", "init", str(folder), "--from-stores", "--store", address])
+
+
+def credential_hint(settings: Settings, store: Store) -> str:
+    """Say what to do about a store without credentials, which after a recovery is usually lost."""
+    if any(each.replaces == store.name for each in settings.store):
+        return f"to follow its replacement: threefold store replace {store.name}"
+    return f"if it is lost, see {REPLACE_PAGE}. Else give its key: {how_to_give(settings, store)}"
+
+
+def stores_without_key(settings: Settings) -> list[Store]:
+    """Return the stores that lack credentials, and have no successor in the settings."""
+    replaced = {store.replaces for store in settings.store}
+    return [store for store in settings.store if store.name not in replaced and lacks_credentials(settings, store)]
+
+
+def credential_warnings(settings: Settings) -> list[str]:
+    return [
+        StoreAway(
+            f"{store.name} has no credentials, and is not used. To give them: {how_to_give(settings, store)}"
+        ).about(store.name)
+        for store in stores_without_key(settings)
+    ]
+
+
+def credential_remedies(settings: Settings) -> list[str]:
+    """Say only what to do about each missing key, for a command whose report names the fault."""
+    return [
+        f"If {store.name} is lost, see {REPLACE_PAGE}. Else give its key:  {how_to_give(settings, store)}"
+        for store in stores_without_key(settings)
+    ]
+
+
+@dataclass(frozen=True, slots=True)
+class StoreWithoutCredentials:
+    """An ObjectStore that sends nothing."""
+
+    name: str
+    hint: str
+
+    @property
+    def _answer(self) -> Unknown:
+        return Unknown(f"{self.name} {NO_CREDENTIALS}", self.hint)
+
+    async def create(self, key: str, body: bytes) -> Unknown:
+        del key, body
+        return self._answer
+
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> Unknown:
+        del key, body, until
+        return self._answer
+
+    async def lock(self, key: str, until: datetime) -> Unknown:
+        del key, until
+        return self._answer
+
+    async def locked_until(self, key: str) -> Unknown:
+        del key
+        return self._answer
+
+    async def write(self, key: str, body: bytes) -> Unknown:
+        del key, body
+        return self._answer
+
+    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> Unknown:
+        del key, start, length
+        return self._answer
+
+    async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Unknown:
+        del prefix, after, limit
+        return self._answer
+
+    async def delete(self, keys: Sequence[str]) -> Unknown:
+        del keys
+        return self._answer
+
+    async def erase(self, key: str) -> Unknown:
+        del key
+        return self._answer
+
+    async def close(self) -> None:
+        return

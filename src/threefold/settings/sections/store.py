@@ -1,0 +1,158 @@
+"""[[store]] of threefold.toml."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Final
+from urllib.parse import urlsplit
+
+from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, model_validator
+
+from threefold.settings.sections.values import Address, Label, Reference, Section, clean, is_place
+
+# The keys that refer to a secret, and the ending of the file in which `threefold init` keeps each.
+SECRET_FILES: Final = {
+    "access_key_id": "key",
+    "secret_access_key": "secret",
+    "private_key": "secret",
+    "key_passphrase": "passphrase",
+    "password": "secret",
+}
+SHOW_HOST_KEYS: Final = "cat /etc/ssh/ssh_host_*_key.pub | ssh-keygen -lf -"
+_ONLY_SFTP: Final = ("host_key", "private_key", "key_passphrase", "password")
+_ONLY_BUCKETS: Final = ("endpoint", "access_key_id", "secret_access_key", "ca_file", "allow_http", "folder")
+
+
+class Store(Section):
+    """One of the three [stores](docs/reference/stores.md). A fourth table is allowed during a replacement.
+
+    The objects are under `URL/NAME/`, with the `name` of [system]. Two stores with equal or nested prefixes in one
+    bucket are refused.
+    """
+
+    name: Label = Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9-]{0,30}$", description="The name in messages, such as S1.")
+    url: Annotated[str, AfterValidator(is_place), BeforeValidator(clean)] = Field(
+        description="`s3://`, `gs://` or `az://`, then the bucket and a prefix of letters, digits and `._-=`. Or "
+        "`sftp://user@host:port/path`, where a path that begins with `/~/` is in the user's home folder."
+    )
+    endpoint: Address | None = Field(
+        default=None,
+        description="An S3-compatible server, for path-style requests with signature version 4. Absent: the "
+        "provider's.",
+    )
+    access_key_id: Reference | None = Field(
+        default=None,
+        description="The access key; for Azure, the storage account. Absent: [the "
+        "environment's](docs/reference/stores.md#credentials-environment-variables-proxies).",
+    )
+    secret_access_key: Reference | None = Field(
+        default=None, description="Its secret; for Azure, the account key; for Google, the service account's JSON."
+    )
+    host_key: Label = Field(
+        default="",
+        description="Required for SFTP: the fingerprint of the server's host key, which begins with `SHA256:`. "
+        "Separate several by commas.",
+    )
+    private_key: Reference | None = Field(default=None, description="For SFTP: the user's SSH key.")
+    key_passphrase: Reference | None = Field(
+        default=None, description="For SFTP: the passphrase of an encrypted `private_key`."
+    )
+    password: Reference | None = Field(
+        default=None, description="For SFTP: the user's password, instead of `private_key`."
+    )
+    ca_file: Path | None = Field(
+        default=None, description="A PEM file of certificates to trust for this endpoint, in addition to the system's."
+    )
+    allow_http: bool = Field(
+        default=False, description="Allow plain HTTP to another machine. It is always allowed to this one."
+    )
+    replaces: Label | None = Field(
+        default=None, description="The name of the store that this one [replaces](docs/howto/replace-a-store.md)."
+    )
+    provider: Label = Field(
+        default="", description="The provider's name. One provider and region for all three stores cause a warning."
+    )
+    region: Label = Field(
+        default="", description="The store's region, for which S3 requests are signed. AWS requires it."
+    )
+    folder: Path | None = Field(default=None, description="The folder that `threefold up` serves as this store.")
+    at_site: bool | None = Field(
+        default=None,
+        description="Whether this store would be lost with the primary's site. Absent: [by its "
+        "address](docs/reference/stores.md#stores-at-the-site).",
+    )
+    lock: bool = Field(
+        default=True,
+        description="Whether [locks] applies to this store. Set false where the store cannot lock single objects. It "
+        "never applies to SFTP.",
+    )
+
+    @property
+    def is_served_here(self) -> bool:
+        """Return whether the store is a folder that `threefold up` serves: a named one, or the default of `init`."""
+        return self.folder is not None or (self.provider, self.region) == (f"own-{self.name}", "this-machine")
+
+    @property
+    def is_at_site(self) -> bool | None:
+        """Return whether the store would be lost with the primary's site, or None if the settings do not say."""
+        return True if self.at_site is None and self.is_served_here else self.at_site
+
+    @property
+    def is_sftp(self) -> bool:
+        return self.url.lower().startswith("sftp:")
+
+    @property
+    def host(self) -> str:
+        """Return the name or address of the store's server; "" for a provider's own endpoint."""
+        return urlsplit(self.url if self.is_sftp else self.endpoint or "").hostname or ""
+
+    @property
+    def address(self) -> str:
+        """Describe where the store is, for people."""
+        server = urlsplit(self.endpoint or "").netloc.rpartition("@")[2]
+        return f"{self.url} at {server}" if server else self.url
+
+    @property
+    def secret(self) -> str | None:
+        """Return the reference to the secret that opens the store; None for the machine's own identity."""
+        return self.secret_access_key or self.private_key or self.password
+
+    @property
+    def references(self) -> dict[str, str]:
+        """Return all references to this store's credentials, by their keys."""
+        return {key: getattr(self, key) for key in SECRET_FILES if getattr(self, key)}
+
+    @model_validator(mode="after")
+    def _keys_of_its_kind(self) -> Store:
+        for key in _ONLY_BUCKETS if self.is_sftp else _ONLY_SFTP:
+            if getattr(self, key) and self.is_sftp:
+                raise ValueError(f"`{key}` is for a bucket; an sftp:// url takes host_key, and private_key or password")
+            if getattr(self, key):
+                raise ValueError(f"`{key}` needs an sftp:// url")
+        return self
+
+    @model_validator(mode="after")
+    def _whole_login(self) -> Store:
+        if not self.is_sftp:
+            return self
+        if (self.private_key is None) == (self.password is None):
+            raise ValueError("an sftp:// url needs either private_key or password")
+        if self.key_passphrase and not self.private_key:
+            raise ValueError("key_passphrase needs private_key")
+        if not self.host_key:
+            raise ValueError(f'an sftp:// url needs host_key = "SHA256:..."; the server shows it: {SHOW_HOST_KEYS}')
+        return self
+
+    @model_validator(mode="after")
+    def _whole_credentials(self) -> Store:
+        both = (self.access_key_id is None) == (self.secret_access_key is None)
+        only_account = self.url.startswith("az:") and self.secret_access_key is None  # for a managed identity
+        if not both and not only_account and not self.url.startswith("gs:"):
+            raise ValueError("access_key_id and secret_access_key are required together")
+        return self
+
+
+def problem_in(error: ValidationError) -> str:
+    """Describe the first invalid key of a store without its value, which may be a secret."""
+    problem = error.errors(include_input=False)[0]
+    return ": ".join([*map(str, problem["loc"]), problem["msg"].removeprefix("Value error, ")])

@@ -1,0 +1,167 @@
+"""Decides whether a step of an upgrade of PostgreSQL may be taken, and returns the notice that records it. Pure.
+
+pg_upgrade leaves no record of the cluster that it started from. It does keep the databases, and it continues the old
+cluster's WAL positions and transaction ids. A newer version with these properties is taken for the upgraded cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.features import Feature
+from threefold.protect.primary.commit_wait import Effect, effect_of
+from threefold.protect.registry.known_processes import KnownProcess, why_held_back
+from threefold.storage.quorum.upgrade_notice import Successor, UpgradeNotice
+from threefold.upkeep.upgrade.situation import RunningCluster, Situation, Stage
+
+
+def check_target(seen: Situation, to_major: int) -> None:
+    """Check the major version that --to names.
+
+    Raises BadInput unless ``to_major`` is 0, newer than the protected version, or that of the upgrade in progress.
+    """
+    if 0 < to_major <= seen.stored.major and not (seen.notice.in_progress and to_major == seen.notice.to_major):
+        raise BadInput(
+            f"invalid --to {to_major}: the protected database has version {seen.stored.major}",
+            hint="name a newer major version; a minor upgrade needs no --to",
+        )
+
+
+def begin(seen: Situation, to_major: int, now: str) -> UpgradeNotice:
+    """Check that an upgrade may begin, and return the notice that announces it.
+
+    ``to_major`` is 0 for a minor upgrade. Raises BadInput or Refused.
+    """
+    check_target(seen, to_major)
+    # A minor upgrade writes only the notice, and only agents act on that.
+    _require_feature(each for each in seen.processes if to_major or each.role == "standby")
+    _require_no_switch(seen)
+    notice = seen.notice
+    if notice.in_progress:
+        return replace(notice, to_major=to_major or notice.to_major)
+    if not seen.stored.has_snapshot:
+        raise Refused("a failed upgrade could not be undone: the database has no snapshot", hint="threefold snapshot")
+    databases = seen.primary.databases if seen.primary and seen.stage is Stage.IDLE else ()
+    return replace(notice, since=now, to_major=to_major, databases=databases)
+
+
+def accept(seen: Situation, now: str, *, back: bool = False, force: bool = False) -> UpgradeNotice:
+    """Make the primary the successor of the protected database. Raises Refused, Unavailable."""
+    primary, stored, notice = writable_primary(seen), seen.stored, seen.notice
+    if primary.system_identifier == stored.system_identifier:
+        if seen.stage in {Stage.ACCEPTED, Stage.READY}:
+            return notice  # a repeated command
+        raise Refused(
+            f"nothing to accept: the primary is the protected database, PostgreSQL {primary.version}",
+            hint="start the upgraded cluster at this address; to stay with this one: threefold upgrade finish",
+        )
+    _require_feature(seen.processes)
+    _require_no_switch(seen)
+    if primary.segment_size != stored.segment_size:
+        raise Refused(
+            f"wal_segment_size is {primary.segment_size >> 20} MB, the log's {stored.segment_size >> 20} MB",
+            hint="create the cluster with the log's size (initdb --wal-segsize), or use a new [system] name",
+        )
+    reason = _going_back(seen, primary) if back else _going_on(seen, primary, force=force)
+    successor = Successor(stored.part, primary.system_identifier, reason)
+    return replace(notice, since=notice.since or now, to_major=primary.major, successor=successor)
+
+
+def finish(seen: Situation, *, force: bool = False) -> UpgradeNotice:
+    """End the upgrade. A successor whose part has not begun is withdrawn.
+
+    Raises Refused, and Unavailable for a state that may pass within seconds.
+    """
+    if not force:
+        _require_protection(seen)
+    successor = None if seen.notice.ends(seen.stored.part) else seen.notice.successor
+    return replace(seen.notice, since="", to_major=0, databases=(), successor=successor)
+
+
+def _going_back(seen: Situation, primary: RunningCluster) -> str:
+    if primary.system_identifier not in seen.stored.systems:
+        raise Refused(
+            f"cannot go back to database system {primary.system_identifier}: this log has never protected it",
+            hint="start the old cluster at the primary's address, or recover it: threefold list",
+        )
+    return f"the database went back to PostgreSQL {primary.major}"
+
+
+def _going_on(seen: Situation, primary: RunningCluster, *, force: bool) -> str:
+    if primary.system_identifier in seen.stored.systems:
+        raise Refused(
+            f"the primary is an earlier cluster, PostgreSQL {primary.version}: it lacks the newer changes",
+            hint="start the newest cluster; to continue without those changes: threefold upgrade accept --back",
+        )
+    doubt = _doubt(seen, primary)
+    if doubt and not force:
+        raise Refused(
+            f"the primary is not the result of pg_upgrade on the protected database: {doubt}",
+            hint="correct [system] dsn; after a dump and restore: threefold upgrade accept --force",
+        )
+    if doubt:
+        return f"the database was moved to a new cluster of PostgreSQL {primary.major}"
+    return f"PostgreSQL was upgraded from {seen.stored.major} to {primary.major}"
+
+
+def _doubt(seen: Situation, primary: RunningCluster) -> str:
+    stored = seen.stored
+    if not stored.major:
+        return "no snapshot shows which version that had"
+    if primary.major <= stored.major:
+        return f"its version {primary.major} is not newer than {stored.major}"
+    if missing := sorted(set(seen.notice.databases or stored.databases) - set(primary.databases)):
+        return f"it lacks the database {', '.join(missing)}"
+    if primary.position < stored.end:
+        return f"its WAL is at {primary.position}, before the end of the log, {stored.end}"
+    if primary.first_xid and stored.next_xid and 0 < (stored.next_xid - primary.first_xid) % 2**32 < 2**31:
+        return (
+            f"it began at transaction {primary.first_xid}, the log ends at {stored.next_xid % 2**32}; "
+            "it may come from an older copy"
+        )
+    return ""
+
+
+def _require_protection(seen: Situation) -> None:
+    primary = writable_primary(seen)
+    if primary.system_identifier != seen.stored.system_identifier or not seen.stored.has_snapshot:
+        raise Refused(f"PostgreSQL {primary.version} cannot be recovered yet", hint="threefold upgrade accept")
+    if seen.folder_system not in {None, primary.system_identifier}:
+        raise Refused(
+            "the active site's data_dir holds another cluster than the primary: an agent would start that one",
+            hint="set data_dir to the primary's folder, and restart the site's agent",
+        )
+    if not primary.streams:
+        raise Unavailable("no DRaaS server streams from the primary", hint="threefold protect")
+    for problem in primary.problems:
+        if effect_of(problem) is Effect.UNCONFIRMED:
+            raise Refused(problem.text, hint=f"{problem.remedy} If that is intended, add --force")
+    if seen.alarmed_agents:
+        raise Unavailable(
+            f"the agent at {', '.join(seen.alarmed_agents)} takes the primary for failed, and could order a switch",
+            hint="check that it can log in: listen_addresses and pg_hba.conf. If it has just ended, wait a minute",
+        )
+
+
+def writable_primary(seen: Situation) -> RunningCluster:
+    """Return the running primary. Raises Unavailable if it cannot be queried or is in recovery."""
+    if seen.primary is None:
+        raise Unavailable(
+            f"cannot query the primary: {seen.primary_error}",
+            hint="check that it runs and admits the role, then try again",
+        )
+    if seen.primary.in_recovery:
+        raise Unavailable("the server at the primary's address is in recovery", hint="promote it, then try again")
+    return seen.primary
+
+
+def _require_feature(processes: Iterable[KnownProcess]) -> None:
+    if reason := why_held_back(processes, Feature.POSTGRESQL_UPGRADES):
+        raise Refused(reason, hint="upgrade Threefold first: `threefold upgrade check` lists the steps")
+
+
+def _require_no_switch(seen: Situation) -> None:
+    if seen.switching:
+        raise Refused("a switch between the sites is not complete", hint="wait for it: threefold status")

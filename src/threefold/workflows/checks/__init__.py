@@ -1,4 +1,0 @@
-"""The checks of a system. catalogue.py lists them, with how often each runs; the other modules have their code.
-
-`threefold check` runs all of them (on_request.py), and the leader on schedule (operations/monitoring/check_runner.py).
-"""

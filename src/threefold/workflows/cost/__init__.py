@@ -1,1 +1,0 @@
-"""Measures what the protection uses, and makes the report of `threefold cost` with the rules of operations/cost."""

@@ -1,0 +1,106 @@
+"""The site reads customers as applications keep them, and says what is wrong with a query."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator
+from datetime import date
+
+import pytest
+import pytest_asyncio
+
+from tests.support.postgres.cluster import Cluster, cluster
+from threefold.features.desk.queries import Queries, choose_queries
+from threefold.features.desk.reading import Feed, check_query, read_feed
+from threefold.kernel.errors import BadInput
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+PEOPLE = "SELECT id, name, email FROM people"
+ORDER = "SELECT 1 AS id, {} AS amount, {} AS currency, {} AS date"
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def pg() -> AsyncIterator[Cluster]:
+    async with cluster(18, all_databases=True) as made:
+        await made.sql("""CREATE TABLE people AS SELECT id, 'Ida' AS name, '' AS email FROM generate_series(1, 3) id;
+            CREATE FUNCTION wipe() RETURNS text LANGUAGE sql AS 'DELETE FROM people RETURNING name'""")
+        yield made
+
+
+async def read(pg: Cluster, customers: str = PEOPLE, orders: str = "") -> Feed:
+    return await read_feed(pg.dsn(), Queries("postgres", "", customers, orders), date(2027, 1, 1))
+
+
+@pytest.mark.parametrize(
+    ("customers", "orders", "message"),
+    [
+        ("SELECT id, name FROM people", "", "`customers` lacks the column email"),
+        ("SELECT *, true AS bloked FROM people", "", "unknown column bloked"),
+        ("SELECT *, name FROM people", "", "column name twice"),
+        ("SELECT *, 'maybe' AS blocked FROM people", "", 'boolean: "maybe"'),
+        ("SELECT * FROM persons", "", '"persons" does not exist'),
+        ("SELECT 1 AS id, name, email FROM people", "", "id '1' twice"),
+        ("SELECT NULL AS id, name, email FROM people", "", "without an id"),
+        (f"{PEOPLE} WHERE false", "", "returns no row"),
+        ("SELECT 6 / (3 - id) AS id, name, email FROM people", "", "division by zero"),
+        ("SELECT id, wipe() AS name, email FROM people", "", "read-only"),
+        (f"{PEOPLE}) q; COMMIT; DELETE FROM people; SELECT * FROM ({PEOPLE}", "", "multiple commands"),
+        (PEOPLE, ORDER.format("'1,5'", "'EUR'", "now()"), "`orders` fails: invalid input"),
+        (PEOPLE, ORDER.format(1, "'$'", "NULL"), "currency '$'"),
+        (PEOPLE, ORDER.format(1, "'EUR'", "'03/04/2026'"), "date '03/04/2026'"),
+    ],
+)
+async def test_a_wrong_query_is_explained(pg: Cluster, customers: str, orders: str, message: str) -> None:
+    with pytest.raises(BadInput, match=re.escape(message)):
+        await read(pg, customers, orders)
+    assert await pg.sql("SELECT count(*) FROM people") == [(3,)]
+
+
+@pytest.mark.parametrize(
+    ("written", "address"),
+    [
+        (" ida@example.com\u00a0", "ida@example.com"),
+        ("Lind, Ida <ida@example.com>", "ida@example.com"),
+        ("ida@example.com; odd@example.com", "ida@example.com"),
+        ("ida lind@example.com", None),
+        ("n/a", None),
+    ],
+)
+async def test_contact_details_are_read_as_meant(pg: Cluster, written: str, address: str | None) -> None:
+    query = f"SELECT 1 AS id, E'Ida\\n100%' AS name, '{written}' AS email, 'de_AT' AS language, 1::int2 AS blocked;"
+    (found,) = (await read(pg, query)).examples["customers"]
+    assert found.pop("email", None) == address
+    assert found == {"id": "1", "name": "Ida 100%", "language": "de", "blocked": True}
+
+
+async def test_only_what_the_day_needs_is_sent(pg: Cluster) -> None:
+    orders = """SELECT *, 'EUR' AS currency FROM (VALUES (1, 19.995, timestamp '2026-05-01 10:00'), (2, -5, NULL),
+        (3, 9, '2021-01-01'), (4, 1, 'infinity'), (5, 'NaN', NULL)) o (id, amount, date) -- a comment"""
+    found = await read(pg, "SELECT *, id = 1 AS erased FROM people", orders)
+    assert found.examples["customers"][0] == {"id": "1", "erased": True}
+    assert [(each["cents"], each["date"]) for each in found.examples["orders"]] == [(2000, "2026-05-01"), (100, None)]
+
+
+async def test_the_order_of_the_rows_is_no_change(pg: Cluster) -> None:
+    assert (await read(pg)).digest == (await read(pg, f"{PEOPLE} ORDER BY id DESC")).digest
+
+
+async def test_an_unknown_application_gets_an_example(pg: Cluster) -> None:
+    with pytest.raises(BadInput, match="no preset") as raised:
+        await choose_queries(pg.dsn(), "postgres", None, None, None)
+    assert "customers = " in raised.value.hint
+
+
+async def test_a_query_is_checked_before_the_role_has_rights(pg: Cluster) -> None:
+    await pg.sql("CREATE ROLE without_rights")
+    dsn = f"{pg.dsn()} options='-c role=without_rights'"
+    await check_query(dsn, "postgres", "customers", PEOPLE)
+    with pytest.raises(BadInput, match="unknown column password"):
+        await check_query(dsn, "postgres", "customers", "SELECT *, name AS password FROM people")
+
+
+@pytest.mark.parametrize("encoding", ["latin1", "sql_ascii"])
+async def test_a_query_means_the_same_in_another_encoding(pg: Cluster, encoding: str) -> None:
+    await pg.sql(f"CREATE DATABASE {encoding} ENCODING {encoding} LOCALE 'C' LOCALE_PROVIDER libc TEMPLATE template0")
+    queries = Queries(encoding, "", "SELECT 1 AS id, 'Jörg' AS name, '' AS email", "")
+    assert (await read_feed(pg.dsn(), queries, date(2027, 1, 1))).examples["customers"] == [{"id": "1", "name": "Jörg"}]

@@ -1,0 +1,91 @@
+"""The leader's messages and metrics about files, in simulated time, and the alert rules for them."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.monitoring.promtool import check_query
+from tests.support.monitoring.simulation import KEYRING, WAITING, Node, World, world
+from threefold.health.monitor.files_faults import FilesFaults
+from threefold.health.rules.files_condition import WantedSet
+from threefold.protect.primary.agent_links import AgentLink
+from threefold.protect.reports.files_beacon import AgentStatus, FilesProblem, SetStatus, write_agent
+
+__all__ = ["world"]
+
+NAME = "threefold_files"
+LINK = AgentLink(NAME, confirms=True, awaited=True)
+
+
+async def _report(world: World, **of_set: Any) -> None:
+    sets = (SetStatus("media", "/media", waits=True, **of_set),)
+    status = AgentStatus(NAME, "web", 1, world.clock.now().isoformat(), "running", sets=sets)
+    await write_agent(world.stores, status, KEYRING, world.clock)
+
+
+async def _leader(world: World) -> Node:
+    world.commits = replace(WAITING, agents=(LINK,))
+    await _report(world)
+    node = Node(world, leads=True)
+    node.monitor.files = FilesFaults([WantedSet("media", "/media", NAME, waits=True)], world.clock, 300, 600)
+    assert await world.after(90) == []
+    assert (node.value("files_agent_up"), node.value("files_protected"), node.value("files_rpo_seconds")) == (1, 1, 0)
+    return node
+
+
+@pytest.mark.parametrize("kind", ["root-missing", "mass-change", "unreadable"])
+async def test_a_problem_lasts_until_a_running_agent_no_longer_reports_it(world: World, kind: str) -> None:
+    node = await _leader(world)
+    await _report(world, problems=(FilesProblem(kind, "text"),))
+    assert await world.after(90) == [f"files/media/{kind} began"]
+    world.commits = replace(WAITING, agents=())
+    assert await world.after(90) == [f"files-agent/{NAME} began"]
+    assert (node.value("files_agent_up"), node.value("files_protected"), node.value("files_fault")) == (0, 0, None)
+    world.commits = replace(WAITING, agents=(LINK,))
+    await _report(world)
+    assert sorted(await world.after(90)) == [f"files-agent/{NAME} ended", f"files/media/{kind} ended"]
+
+
+async def test_a_slow_upload_gives_no_alert(world: World) -> None:
+    await _leader(world)
+    await _report(world, problems=(FilesProblem("open-file", "text"),))
+    assert await world.after(55) == []
+    assert await world.after(120) == ["files/media/open-file began"]
+
+
+@pytest.mark.parametrize("of_set", [{"pending_files": 1}, {"pending_files": 1, "first_copy": True}, {"starting": True}])
+async def test_a_backlog_is_a_fault_only_after_the_limit(world: World, of_set: dict[str, Any]) -> None:
+    await _leader(world)
+    await _report(world, pending_since=world.clock.now().isoformat(), **of_set)
+    assert await world.after(590) == []
+    assert await world.after(90) == ["files/media/lag began"]
+
+
+async def test_commits_that_stop_waiting_are_a_fault_until_the_set_is_removed(world: World) -> None:
+    node = await _leader(world)
+    world.commits = replace(WAITING, agents=(replace(LINK, awaited=False),))
+    assert await world.after(90) == ["files/media/not-awaited began"]
+    node.monitor.files = FilesFaults([], world.clock, 300, 600)
+    assert await world.after(90) == ["files/media/not-awaited ended"]
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
+@pytest.mark.parametrize(
+    ("leader", "in_settings", "firing"), [("stale", "stale", 2), ("1x9", "0x9", 2), ("1x9", "stale", 0)]
+)
+def test_alerts_outlast_their_metrics_unless_the_set_is_removed(
+    tmp_path: Path, leader: str, in_settings: str, firing: int
+) -> None:
+    series = {
+        'threefold_protected{system="crm"}': "1x19",
+        'threefold_leader{system="crm"}': f"1x9 {leader}",
+        'threefold_files_protected{system="crm", set="media"}': f"0x9 {in_settings}",
+        'threefold_files_fault{system="crm", set="media", kind="lag"}': "1x9 stale",
+        'threefold_files_agent_up{system="crm", standby="b"}': "0x9 stale",
+    }
+    check_query(tmp_path, series, 10, 'count(ALERTS{alertstate="firing"}) or vector(0)', 19, {"{}": firing})

@@ -1,0 +1,99 @@
+"""A recovery says once whether commits are lost, and rules a loss out only as far as the stores can."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.plain_output import lapses
+from threefold.cli.recover.result import earlier_run_lines
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.notes import FilesDoubt
+from threefold.recover.folder.marker import Marker
+from threefold.recover.plan.targets import Latest, Time
+from threefold.recover.point.doubts import single_store_note
+from threefold.recover.point.protected_server import LeaderReport
+from threefold.recover.point.verdict import Verdict, verdict_of
+from threefold.recover.wal.stop_point import StopPoint
+from threefold.storage.quorum.degraded import PERIODS, Declaration
+
+COMMIT, IDLE = (datetime(2027, 1, 2, hour, tzinfo=UTC) for hour in (10, 12))
+END = Lsn(1000)
+WAITS = LeaderReport((1, 1), IDLE, streaming=True, wal_end=(IDLE, END), commits_wait=True)
+
+
+def _verdict(
+    report: LeaderReport | None,
+    *notes: str,
+    target: Any = None,
+    has_limit: bool = False,
+    is_copy: bool = False,
+    history: Any = None,
+) -> Verdict:
+    plan = Mock(target=target or Latest(), is_earlier_history=False, end=END, history=history)
+    found = verdict_of(plan, StopPoint(END, 1, COMMIT, END), report, notes, has_limit=has_limit, is_copy=is_copy)
+    assert not [each for each in lapses(found.loss) if each.startswith("term")]
+    return found
+
+
+@pytest.mark.parametrize(
+    ("report", "has_limit", "words"),
+    [
+        (WAITS, False, "none is lost, unless"),
+        (WAITS, True, "12:00:00 UTC are missing only if the old server worked on without the stores"),
+        (replace(WAITS, wal_end=(IDLE, Lsn(1001))), True, "10:00:00 UTC are missing only if"),
+        (replace(WAITS, stopped=True), False, "after Threefold had stopped"),
+        (replace(WAITS, commits_wait=False), False, "missing only if they did not wait"),
+        (replace(WAITS, confirms_early=True), False, "10:00:00 UTC may be missing"),
+        (replace(WAITS, may_spool=True), False, "worked on without the stores"),
+        (replace(WAITS, follows_source=True), False, "10:00:00 UTC may be missing"),
+        (replace(WAITS, confirmed=Lsn(1001)), False, "10:00:00 UTC may be missing"),
+        (replace(WAITS, confirmed=END), False, "none is lost, unless"),
+        (None, False, "cannot show"),
+    ],
+)
+def test_the_last_report_decides(report: LeaderReport | None, has_limit: bool, words: str) -> None:
+    found = _verdict(report, has_limit=has_limit)
+    assert words in found.loss
+    assert found.is_warning == ("may be missing" in words)
+
+
+def test_all_doubts_become_one_warning() -> None:
+    period = Declaration(1, 1, END, IDLE.isoformat(), "db1", 0, name=f"{PERIODS}a").sentence
+    found = _verdict(WAITS, period, period, single_store_note("S1", END), has_limit=True)
+    assert found.is_warning
+    assert [found.loss.count(each) for each in ("missing", "10:00:00", "db1", "only S1")] == [1, 1, 1, 1]
+
+
+def test_a_chosen_moment_is_no_loss() -> None:
+    assert _verdict(WAITS, target=Time(IDLE)) == Verdict("2027-01-02 12:00:00 UTC")
+
+
+def test_the_result_warns_of_rows_without_their_files() -> None:
+    found = _verdict(WAITS, FilesDoubt("files may be missing"), target=Time(IDLE))
+    assert found == Verdict("2027-01-02 12:00:00 UTC", "files may be missing.", is_warning=True)
+
+
+def test_a_copy_is_silent_only_if_all_commits_waited() -> None:
+    assert not _verdict(WAITS, is_copy=True).loss
+    assert "missing" in _verdict(replace(WAITS, commits_wait=False, confirms_early=True), is_copy=True).loss
+
+
+def test_the_newest_history_lacks_the_commits_of_the_others() -> None:
+    assert "only another history has" in _verdict(WAITS, history=Mock()).loss
+
+
+@pytest.mark.parametrize(("target", "start", "warns"), [(COMMIT, 2000, False), (COMMIT, 500, True), (IDLE, 2000, True)])
+def test_unprotected_work_after_the_chosen_moment_is_no_warning(target: datetime, start: int, warns: bool) -> None:
+    period = Declaration(1, 1, Lsn(start), IDLE.isoformat(), "db1", 0, name=f"{PERIODS}a").sentence
+    assert _verdict(WAITS, period, target=Time(target)).is_warning == warns
+
+
+def test_a_continued_recovery_repeats_the_warnings_of_the_earlier_run() -> None:
+    lines = earlier_run_lines(Marker(index_warnings=["duplicates in users_pkey"], verdict={"loss": "None is lost."}))
+    assert lines == ["[yellow]Warning:[/] duplicates in users_pkey", "", "None is lost."]
+    assert "threefold list" in earlier_run_lines(Marker())[-1]
