@@ -12,8 +12,11 @@ from typing import Any, ClassVar
 class ThreefoldError(Exception):
     """The base class of all errors that are shown to the user.
 
-    ``message`` says what happened, and ``hint`` what to do. ``kind`` is the error's name in JSON output, which never
-    changes. A class that was renamed states its first name: ``class NotFound(ThreefoldError, kind="NotThere")``.
+    ``message`` says what happened, and ``hint`` what to do. If the error can become a finding, give the commands in its
+    hint as data (kernel/output/remedy.py), and pass the hint on as the finding's remedy.
+
+    ``kind`` is the error's name in JSON output, which never changes.
+    A class that was renamed states its first name: ``class NotFound(ThreefoldError, kind="NotThere")``.
     """
 
     exit_code: ClassVar[int] = 1

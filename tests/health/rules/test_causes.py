@@ -6,9 +6,9 @@ import pytest
 
 from tests.features.console.states import ENDED, GOING_ON, NO_ANSWER, NOBODY_SAVES, STORE_DOWN, judged
 from threefold.health.rules.cause_words import what_happened
-from threefold.health.rules.causes import ON_OWN_DISK, Origin, events_of
+from threefold.health.rules.causes import ON_OWN_DISK, events_of
 from threefold.health.rules.protection import Commits, LeaderSeen
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.protect.primary.commit_wait import WAIT, Effect, commit_finding, stalled_agent
 
 AGENT_STALLS = Commits((commit_finding(Effect.BLOCKED, WAIT + stalled_agent("threefold_files")),))

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.status.summary import ALWAYS_SHOWN
-from threefold.health.rules.causes import Event, Origin, events_of
+from threefold.health.rules.causes import Event, events_of
 from threefold.health.status.conclusion import is_elsewhere
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.host.up.up_lock import is_free
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Origin, Phrase, Severity
 from threefold.settings.deployment import Runner
 from threefold.settings.deployment_reader import deployment_of, ownership_of
 from threefold.settings.sections.sections import Settings

@@ -19,7 +19,7 @@ from threefold.cli.status import view
 from threefold.cli.status.files import COLOURS, gap_lines
 from threefold.cli.status.sites import sites_lines
 from threefold.health.rules.cause_words import plain, what_happened, with_one_restart
-from threefold.health.rules.causes import ERASED, Event, Origin, events_of
+from threefold.health.rules.causes import ERASED, Event, events_of
 from threefold.health.rules.protection import Assessment
 from threefold.health.status import wording
 from threefold.health.status.possible_loss import loss_sentence, recovery_would_fail
@@ -27,7 +27,7 @@ from threefold.health.status.recovery_outlook import long_log, unsized_sets
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.health.status.wording import Line, Tone
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.finding import Finding, Origin
 from threefold.kernel.output.notes import Doubt, StoreAway
 from threefold.kernel.output.words import moment, sentence
 from threefold.postgres.host_choice import Role

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from threefold.health.rules.cause_words import what_happened
-from threefold.health.rules.causes import Event, Origin, events_of
+from threefold.health.rules.causes import Event, events_of
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.finding import Finding, Origin
 from threefold.protect.primary.commit_wait import GOES_ON
 
 

@@ -80,7 +80,7 @@ def _at_desk(state: DeskState, url: str, now: datetime) -> Iterator[Finding]:
         consequence = "its database, its line or Threefold there is down"
         remedy = f"if customers are affected, open an incident at {url}"
         since_s = max(now.timestamp() - state.heard_at, 0.0)
-        yield Finding(_SILENT, Severity.WARNING, cause, remedy, consequence, "desk", since_s, at_once=True)
+        yield Finding(_SILENT, Severity.WARNING, cause, remedy, consequence, "desk", since_s=since_s, at_once=True)
     else:
         yield Finding(_SILENT, Severity.OK, f"the site {state.system} reports to the desk", subject="desk")
     yield _age_of_feed(state, "run at the site: threefold desk feed")

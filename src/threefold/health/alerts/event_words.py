@@ -9,9 +9,9 @@ from typing import Final
 
 from threefold.health.monitor.guard_faults import UNLIMITED
 from threefold.health.rules.cause_words import plain, what_happened, with_one_restart
-from threefold.health.rules.causes import ERASED, ON_OWN_DISK, Event, Origin, is_full_disk, is_symptom
+from threefold.health.rules.causes import ERASED, ON_OWN_DISK, Event, is_full_disk, is_symptom
 from threefold.health.rules.judgement import Setup
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Origin, Phrase, Severity
 from threefold.kernel.output.words import exact_duration
 
 CAUSE: Final = "cause:"  # the prefix of a point that names a cause

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from threefold.health.rules.causes import Origin, events_of
+from threefold.health.rules.causes import events_of
 from threefold.health.rules.protection import Assessment
-from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.finding import Finding, Origin
 
 _UNFINISHED: Final = re.compile(r"protection|guard-absent|files-agent/.*|files/.*/not-awaited")
 _SET_UP_DELAY_S: Final = 30.0

@@ -6,8 +6,8 @@ import re
 from dataclasses import replace
 from typing import Final
 
-from threefold.health.rules.causes import ERASED, Event, Origin
-from threefold.kernel.output.finding import Phrase
+from threefold.health.rules.causes import ERASED, Event
+from threefold.kernel.output.finding import Origin, Phrase
 from threefold.kernel.output.words import together
 
 # Stored and published texts keep their terms, because other releases and the users' programs read them.

@@ -12,25 +12,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from typing import Final
 
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Origin, Phrase, Severity
 
 ON_OWN_DISK: Final = " (Threefold's folder is on that disk too)"  # the cause is then that of the finding own-disk
 ERASED: Final = "stores-erased"  # the id of the finding of protect/reports/erased_stores.py
-
-
-class Origin(StrEnum):
-    """The parts whose failure causes further findings."""
-
-    STORES = "stores"  # fewer than two work
-    DATABASE = "database"
-    LINE = "line"
-    SERVICE = "service"  # the DRaaS server
-    AGENT = "agent"
-    SETTING = "setting"  # synchronous_standby_names lacks Threefold
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +142,8 @@ def _origin_shown_by(fault: Finding, faults: Sequence[Finding]) -> Origin | None
     if _is_failed_store(fault):
         failed = {each.id.partition("/")[2] for each in faults if _is_failed_store(each)}
         return Origin.STORES if len(failed) >= QUORUM else None
+    if fault.origin is not None:
+        return fault.origin
     if not interrupts(fault):
         return None
     return next((origin for origin, sign in _SIGNS if re.search(sign, _line(fault))), None)
@@ -178,7 +168,7 @@ def _root_origins(shown: dict[Finding, Origin | None]) -> list[Origin]:
 
 def _explanations(fault: Finding) -> tuple[Origin, ...]:
     """Return the parts whose failure would cause this fault."""
-    return next((origins for sign, origins in _EXPLANATIONS if re.search(sign, _line(fault))), ())
+    return fault.explained_by or next((origins for sign, origins in _EXPLANATIONS if re.search(sign, _line(fault))), ())
 
 
 def _events(key: str, members: Sequence[Finding], shown: dict[Finding, Origin | None]) -> list[Event]:

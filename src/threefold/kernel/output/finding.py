@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from typing import Final
 
@@ -23,6 +23,20 @@ class Severity(StrEnum):
         return list(Severity).index(self)
 
 
+class Origin(StrEnum):
+    """The parts whose failure causes further findings. An earlier one can be the cause of a later one's failure."""
+
+    STORES = "stores"  # fewer than two work
+    DATABASE = "database"
+    LINE = "line"
+    SERVICE = "service"  # the DRaaS server
+    AGENT = "agent"
+    SETTING = "setting"  # synchronous_standby_names lacks Threefold
+
+
+ANY_ORIGIN: Final = tuple(Origin)
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """What a check has found.
@@ -31,6 +45,9 @@ class Finding:
     after a slash what is concerned: "store-room/S1". ``cause`` says what was observed, ``consequence`` what follows for
     the user, and ``remedy`` what solves it. ``subject`` is a label for a table, such as "store S1". ``since_s`` says
     for how long the finding has applied, if that is known.
+
+    The texts are only for people. The code that sees a fault states in the other fields what the rules need to know,
+    and gives the commands in ``remedy`` as data (remedy.py).
 
     An alert waits for [alerts] delay, or for ``min_delay_s`` if that is longer. With ``at_once``, it does not wait. A
     note with ``min_delay_s`` is a reminder: it raises an alert after that time.
@@ -42,9 +59,15 @@ class Finding:
     remedy: str = ""
     consequence: str = ""
     subject: str = ""
+    _: KW_ONLY
     since_s: float | None = None
     min_delay_s: float = 0.0
     at_once: bool = False
+    origin: Origin | None = None  # the part that has failed, if this finding shows one
+    explained_by: tuple[Origin, ...] = ()  # the parts whose failure would cause this finding too
+    blocks_commits: bool = False  # of all users, not only those of one role
+    failed_stores: tuple[str, ...] = ()  # the stores that take no commits
+    plain_cause: str = ""  # ``cause`` for a newcomer, if it has terms such as "DRaaS server", "leader" or "guard"
 
     @property
     def kind(self) -> str:
@@ -55,6 +78,12 @@ class Finding:
     def text(self) -> str:
         """Return the cause and the consequence as one line."""
         return f"{self.cause}: {self.consequence}" if self.consequence else self.cause
+
+    @property
+    def plain_text(self) -> str:
+        """Return `text` in a newcomer's words."""
+        cause = self.plain_cause or self.cause
+        return f"{cause}: {self.consequence}" if self.consequence else cause
 
     @property
     def is_reminder(self) -> bool:

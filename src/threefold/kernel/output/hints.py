@@ -10,10 +10,13 @@ A name in a sentence stays as it is: "`threefold up` is not running". So does te
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
+
+from threefold.kernel.output.remedy import Command, ManualPage, RunsAs, parts_of
 
 # tests/cli/shared/test_hints.py compares these four with the command line's definition.
 _TAKES_SETTINGS: Final = (
@@ -24,6 +27,7 @@ _TAKES_SETTINGS: Final = (
 _TAKES_FOLDER: Final = "up|down"
 _TAKES_SYSTEM: Final = "service (?:install|restart|uninstall)"
 _TAKES_NEITHER: Final = "demo|init|(?:service|alerts|storage) [a-z][a-z-]+"
+_SELECTS_SETTINGS: Final = frozenset({"--config", "-c", "--system", "--all", "--from-stores", "--help"})
 
 _WORD: Final = r"""(?:'[^'\n]*'|"[^"\n]*"|[^\s`'"();,.:#&|\[]|[,.:](?=[^\s)\[]))+"""
 _QUOTED: Final = r"""(?<![^\s=(])(?:'[^'\n]*'|"[^"\n]*")+"""
@@ -60,6 +64,39 @@ class Shell:
     settings: str = ""  # the option that selects the settings, if a command would not find them
     folder: str = ""  # the same for the commands that take the folder
     system: str = ""  # the folder or the name, for the commands that always need one
+    manual: str = "docs"  # the folder of the manual; not quoted
+
+
+def spelled(remedy: str, shell: Shell) -> str:
+    """Return a remedy as the reader with this shell has to type it. Its prose stays as it is."""
+    return "".join(_spelled_part(each, shell) for each in parts_of(remedy))
+
+
+def _spelled_part(part: str, shell: Shell) -> str:
+    if isinstance(part, ManualPage):
+        return shell.manual + part.removeprefix("docs")
+    if not isinstance(part, Command):
+        return part
+    prefixes = {RunsAs.OWNER: shell.sudo, RunsAs.ROOT: "" if shell.is_root else "sudo ", RunsAs.ANYONE: ""}
+    if not part.verb:
+        return prefixes[part.runs_as] + part
+    before, after = _selection(part, shell)
+    words = (shell.program, part.verb, before, shlex.join(part.arguments), after)
+    return prefixes[part.runs_as] + " ".join(filter(None, words))
+
+
+def _selection(command: Command, shell: Shell) -> tuple[str, str]:
+    """Return the words that select the reader's system: those before the command's arguments, and those after."""
+    if not _SELECTS_SETTINGS.isdisjoint(command.arguments):
+        return "", ""
+    lacks_argument = not command.arguments or command.arguments[0].startswith("-")
+    if lacks_argument and re.fullmatch(_TAKES_FOLDER, command.verb):
+        return shell.folder, ""
+    if lacks_argument and re.fullmatch(_TAKES_SYSTEM, command.verb):
+        return shell.system, ""
+    if not re.fullmatch(_TAKES_SETTINGS, command.verb):
+        return "", ""
+    return (shell.settings, "") if "--" in command.arguments else ("", shell.settings)
 
 
 def as_typed(text: str, shell: Shell) -> str:
