@@ -12,7 +12,7 @@ from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import new_tablespace, read_file_log, recover_server, snapshot, three_stores
 from tests.support.sites.warm_standby import cluster_of, flushed_lsn, running_standby, wait_for_replay
-from threefold.features.standby import sequences
+from threefold.features.standby import machine_fit
 from threefold.postgres.server.copied_sequences import ROW_WITH_COUNT, replay_start
 from threefold.recover.plan.targets import Latest
 from threefold.recover.wal.restored_wal import RestoredWal
@@ -74,7 +74,7 @@ async def test_a_promotion_advances_only_the_copied_sequences(major: int, restar
         await standby.runner.start(here.primary.dsn())
         await here.primary.sql("CREATE TABLE one_page AS SELECT 1")
         await wait_for_replay(standby, await flushed_lsn(here))
-        assert not await sequences.need_repair(standby.runner)
+        assert not await machine_fit.sequences_need_repair(standby.runner)
 
         await here.primary.sql("CREATE DATABASE branch TEMPLATE shop")
         await here.primary.sql(_INSERT, dbname="branch")

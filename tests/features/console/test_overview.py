@@ -23,7 +23,7 @@ from tests.features.console.states import (
 from tests.support.statuses import NOW, status_of
 from threefold.features import console
 from threefold.features.console.pages import overview, overview_facts, systems
-from threefold.features.console.pages.overview_charts import charts_of
+from threefold.features.console.pages.overview import charts_of
 from threefold.features.console.pages.overview_flow import picture_of
 from threefold.features.console.systems import CURRENT_S
 from threefold.features.console.visit import TEMPLATES

@@ -14,9 +14,8 @@ import pytest
 from tests.support.forked import Forked
 from tests.support.waiting import HANG_S, until
 from threefold.cli.console.sleep import IDLE_S, UNVISITED_S, until_idle
-from threefold.features.console.folder import LOCK, last_url
 from threefold.features.console.jobs.launcher import Jobs
-from threefold.features.console.links import Links, Role
+from threefold.features.console.links import LOCK, Links, Role, last_url
 from threefold.features.console.state import Console
 from threefold.features.console.systems import Systems
 from threefold.host.init.create import create_home, random_ports

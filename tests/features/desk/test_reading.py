@@ -10,8 +10,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.postgres.cluster import Cluster, cluster
-from threefold.features.desk.queries import Queries, choose_queries
-from threefold.features.desk.reading import Feed, check_query, read_feed
+from threefold.features.desk.reading import Feed, Queries, check_query, choose_queries, read_feed
 from threefold.kernel.errors import BadInput
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -10,7 +10,7 @@ import pytest
 from tests.support.sites.drill_plan import PLAN
 from threefold.features.drill.application import cause_in
 from threefold.features.drill.criteria import Terms, concluded, missed
-from threefold.features.drill.recovery_point import doubt_about
+from threefold.features.drill.preparation import doubt_about
 from threefold.features.drill.result import Criteria, DrillResult, Failure, Participant, RecoveryPoint, Scope
 from threefold.features.drill.result_words import summary
 from threefold.kernel.lsn import Lsn

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.postgres.cluster import folder
-from threefold.features.drill import file_access as module
-from threefold.features.drill.file_access import FileAccess, file_access
+from threefold.features.drill import application as module
+from threefold.features.drill.application import FileAccess, file_access
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.workspace import Workspace
 

@@ -12,9 +12,9 @@ import pytest
 
 from tests.support.waiting import delay
 from threefold.features.drill.application import ApplicationCheck, with_application
-from threefold.features.drill.machine import turn
 from threefold.features.drill.result import Isolation
 from threefold.features.drill.sandbox import Sandbox
+from threefold.features.drill.workspace import turn_on_machine
 from threefold.kernel.clock import SystemClock
 from threefold.recover.folder.running_mark import is_present, present, watching
 
@@ -79,7 +79,7 @@ async def test_scheduled_drills_run_one_at_a_time() -> None:
     name = clock.new_id()
 
     async def drill() -> None:
-        async with turn(clock, lambda _: None, name) as waited:
+        async with turn_on_machine(clock, lambda _: None, name) as waited:
             events.append(("begins", waited))
             await delay(0.05)
             events.append(("ends", waited))

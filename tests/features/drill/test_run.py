@@ -40,9 +40,9 @@ from tests.support.sites.protect_process import Process, site, until
 from tests.support.waiting import HANG_S, observe
 from threefold.features.drill.disaster import DisasterWatch
 from threefold.features.drill.drill_wiring import disaster_watch
-from threefold.features.drill.recovery_point import LogAtStart, recovery_point
+from threefold.features.drill.preparation import LogAtStart, recovery_point
 from threefold.features.failover.agent_beacon import AgentStatus, write_agent
-from threefold.features.plan.stored_entries import StoredEntries
+from threefold.features.plan.stored_plan import StoredEntries
 from threefold.features.plan.timeline import Entry
 from threefold.kernel.lsn import Lsn
 from threefold.recover.plan.log import open_quorum_log

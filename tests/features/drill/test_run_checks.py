@@ -9,9 +9,8 @@ import pytest
 import pytest_asyncio
 
 from tests.support.postgres.cluster import QUICK, binaries, folder
-from threefold.features.drill.application import ApplicationCheck, check_command, check_owner
+from threefold.features.drill.application import ApplicationCheck, FileAccess, check_command, check_owner
 from threefold.features.drill.copy import PORT, Copy
-from threefold.features.drill.file_access import FileAccess
 from threefold.features.drill.integrity import check_integrity
 from threefold.features.drill.isolation import described, disable_connections, prove
 from threefold.features.drill.new_machine import AccessRules, inspect_needs

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.support.failover.samples import leader_status
-from threefold.features.failover.detection.calm import CALM_AFTER_S, Calm
 from threefold.features.failover.detection.detector import FailoverTimeouts, SiteDetector
+from threefold.features.failover.detection.monitor import CALM_AFTER_S, Calm
 from threefold.features.failover.detection.monitor_report import (
     LeaderObservation,
     MonitorReport,

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.features.failover.detection.awake_clock import AwakeClock
+from threefold.features.failover.detection.detector import AwakeClock
 from threefold.features.failover.detection.last_reply import LastReply
 from threefold.features.failover.detection.monitor_report import (
     LeaderObservation,

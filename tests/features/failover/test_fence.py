@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.storage.stored_data import CLOCK, KEYRING, LOG, SEGMENT, create_stored_data
-from threefold.features.failover.switching.fence import set_fence
+from threefold.features.failover.switching.switch import set_fence
 from threefold.kernel.errors import Unavailable
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.entry_cache import EntryCache

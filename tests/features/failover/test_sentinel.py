@@ -20,7 +20,7 @@ from tests.support.postgres.suspended import suspended
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
-from threefold.features.failover.detection.awake_clock import AwakeClock
+from threefold.features.failover.detection.detector import AwakeClock
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId, SiteDiagnoser

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.sites.settings_text import load_good, store_sections
-from threefold.features.failover.site_files import _conflict
+from threefold.features.failover.failover_wiring import _conflict
 
 APP = '[[files]]\nname = "app"\npath = "/srv/app"\n'
 UPLOADS = '[[files]]\nname = "uploads"\npath = "/srv/app/var/uploads"\n'

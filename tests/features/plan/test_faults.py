@@ -13,14 +13,13 @@ import pytest
 from tests.support.sites.incident_readings import IDS, Timelines, agent, at, by_person, done, reading, switch
 from tests.support.storage.documents import FailingStore, three_stores
 from tests.support.storage.stored_data import CLOCK, KEYRING
-from threefold.features.calls.log import CallLog
-from threefold.features.calls.switch import CallSwitch
+from threefold.features.calls.switch import CallLog, CallSwitch
 from threefold.features.calls.switch_record import CallRecord
 from threefold.features.failover.switching.steps import Switch, Switches
 from threefold.features.plan import call_rules, failures, timeline
-from threefold.features.plan.call_mover import CallMover
 from threefold.features.plan.copies import Json
 from threefold.features.plan.mirror import Mirror
+from threefold.features.plan.service import CallMover
 from threefold.features.plan.site import PlanSite, SiteDeps
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.features.plan.timeline import Entry

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime
 
-from threefold.features.plan.measuring import Measuring
 from threefold.features.plan.overview import Measured
+from threefold.features.plan.site import Measuring
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 

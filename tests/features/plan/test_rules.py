@@ -30,7 +30,7 @@ from threefold.features.plan import call_rules, copies, documents, failures, tim
 from threefold.features.plan.copies import Position
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.features.plan.timeline import Entry
-from threefold.features.plan.web.phone_links import with_phone_links
+from threefold.features.plan.web.visit import with_phone_links
 from threefold.kernel.errors import Unavailable
 from threefold.settings.sections.web import Plan
 from threefold_crm.readiness.incidents import printed

@@ -10,10 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.features.undo.moments import parse_moment
-from threefold.features.undo.names import choose_table, key_text, parse_key
+from threefold.features.undo.audit_trail import AuditFile
+from threefold.features.undo.names import choose_table, key_text, parse_key, parse_moment
 from threefold.features.undo.results import AuditEntry
-from threefold.features.undo.write.audit import AuditFile
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 

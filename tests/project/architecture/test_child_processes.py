@@ -16,7 +16,7 @@ OTHER_PROGRAMS = {
     "threefold/features/managed_database/schema/dump.py",
     "threefold/kernel/version.py",
     "threefold/features/drill/commands.py",
-    "threefold/features/drill/file_access.py",
+    "threefold/features/drill/application.py",
     "threefold/features/drill/sandbox.py",
     "threefold/postgres/binaries.py",
     "threefold/postgres/build.py",

@@ -16,8 +16,7 @@ from tests.support.failover.samples import leader_status
 from tests.support.sites.protect_process import VERB, Process, Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
-from threefold.features.undo.alerts.follower import LogFollower
-from threefold.features.undo.alerts.primary_end import PrimaryEnd
+from threefold.features.undo.alerts.follower import LogFollower, PrimaryEnd
 from threefold.features.undo.session import LiveDatabase
 from threefold.health.monitor.condition import condition_of
 from threefold.health.rules.protection import Commits, Protection, StoreSeen, assess

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.storage.stored_data import CLOCK, KEYRING, EpochWriter, create_stored_data, keys_of
-from threefold.features.failover.switching.fence import set_fence
+from threefold.features.failover.switching.switch import set_fence
 from threefold.kernel.errors import Unavailable
 from threefold.storage.quorum import kept_data
 from threefold.storage.quorum.entry_cache import EntryCache

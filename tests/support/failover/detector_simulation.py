@@ -14,8 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from tests.support.failover.situations import AWAY, HOME, STORES, THIRD
-from threefold.features.failover.detection.awake_clock import AwakeClock
-from threefold.features.failover.detection.detector import SiteDetector
+from threefold.features.failover.detection.detector import AwakeClock, SiteDetector
 from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.last_reply import LastReply

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.browser.world import browser_user
 from tests.support.sites.drill_reports import MASTER, drill_result
-from threefold.features.drill.reports.signing import Signer
-from threefold.features.drill.reports.writing import write_files
+from threefold.features.drill.reports.contents import write_files
+from threefold.features.drill.reports.files import Signer
 from threefold.features.drill.result import Deviation
 from threefold.kernel.crypto.keys import Keyring
 

@@ -12,7 +12,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import ManualClock
 from tests.support.storage.stored_data import KEYRING, EpochWriter, create_stored_data, keys_of
-from threefold.features.failover.switching import fence as switch_fence
+from threefold.features.failover.switching import switch as switch_fence
 from threefold.kernel.errors import Unavailable
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.leader_change import fence

@@ -13,9 +13,8 @@ from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import facts_table, moment
 from threefold.features.calls.calls_wiring import open_call_switch
-from threefold.features.calls.status import CallStatus
 from threefold.features.calls.switch import MAX_REASON_LENGTH
-from threefold.features.calls.switch_record import CallRecord, Centre
+from threefold.features.calls.switch_record import CallRecord, CallStatus, Centre
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.words import duration

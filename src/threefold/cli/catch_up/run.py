@@ -94,7 +94,7 @@ def _stores(given: CatchUpOptions) -> tuple[_Source, list[str]]:
         raise BadInput("--token-file, --ca-file and --allow-http need --server", hint="add --server URL")
     gc.disable()
     from threefold.cli.shared.common import settings  # noqa: PLC0415
-    from threefold.features.patroni.catch_up_wiring import local_logins, open_store_source  # noqa: PLC0415
+    from threefold.features.patroni.store_source import local_logins, open_store_source  # noqa: PLC0415
     from threefold.kernel.process import log_format  # noqa: PLC0415 - see the module's docstring
 
     gc.freeze()

@@ -13,7 +13,7 @@ from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.console.sleep import KeptConsole, sleep_when_idle, woken_console
 from threefold.cli.shared.common import ask_passphrase, execute
 from threefold.cli.shared.find_settings import all_systems
-from threefold.features.console import folder as console_folder
+from threefold.features.console import links as console_folder
 from threefold.features.console.jobs.launcher import Jobs
 from threefold.features.console.links import Links, Role
 from threefold.features.console.state import Console

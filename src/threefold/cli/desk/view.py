@@ -10,8 +10,7 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.cli.init.terminal import wrapped
-from threefold.features.desk.queries import Queries
-from threefold.features.desk.reading import Feed
+from threefold.features.desk.reading import Feed, Queries
 from threefold.kernel.output.words import exact_duration
 from threefold.kernel.protocols.desk_protocol import FeedResult
 from threefold.settings.sections.sections import Settings

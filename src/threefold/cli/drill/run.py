@@ -18,7 +18,7 @@ from threefold.cli.shared import words
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
 from threefold.features.cost.price_table import prices_of
-from threefold.features.drill import machine, result_words
+from threefold.features.drill import result_words, workspace
 from threefold.features.drill.drill_identity import system_id
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
 from threefold.features.drill.reports.archive import Kept
@@ -64,7 +64,7 @@ async def _run(
         if given.if_due and not await _is_due(parts, output):
             return
         if given.if_due and not given.dry_run:
-            waited = await turn.enter_async_context(machine.turn(parts.clock, output.note))
+            waited = await turn.enter_async_context(workspace.turn_on_machine(parts.clock, output.note))
             if waited and not await _is_due(parts, output):
                 return
         setup = drill_setup(parts, plan, prices, from_stores=from_stores)
@@ -74,7 +74,7 @@ async def _run(
         with present("drill", system_id(parts)) as first:
             if not first:
                 raise already_running()
-            machine.give_way_for_memory()
+            workspace.give_way_for_memory()
             setup.workspace.claim()
             try:
                 await _drill(parts, setup, output)

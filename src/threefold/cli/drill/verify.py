@@ -14,8 +14,8 @@ from threefold.cli.drill.options import PublicKeyOptions, VerifyOptions
 from threefold.cli.shared.common import ask_opener
 from threefold.cli.shared.options import KeyOptions
 from threefold.features.drill.reports.chain import expectation_problems, is_expected
+from threefold.features.drill.reports.files import PublicKey, Signer, public_keys_in
 from threefold.features.drill.reports.schedule import day_of
-from threefold.features.drill.reports.signing import PublicKey, Signer, public_keys_in
 from threefold.features.drill.reports.verification import (
     HINTS,
     Selection,

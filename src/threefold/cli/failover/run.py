@@ -11,8 +11,12 @@ from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.failover.switch_waits import WaitNotes
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import JsonProgress
-from threefold.features.failover.failover_wiring import lock_data_dir, standby_manager_of, switch_operations
-from threefold.features.failover.site_files import site_files_of
+from threefold.features.failover.failover_wiring import (
+    lock_data_dir,
+    site_files_of,
+    standby_manager_of,
+    switch_operations,
+)
 from threefold.features.failover.switch_request import cluster_warning, dry_run, read_request
 from threefold.features.failover.switching import switch as procedure
 from threefold.features.failover.switching import switch_words

@@ -14,7 +14,7 @@ from threefold.cli.shared.systems import serve_systems
 from threefold.features.cost.price_table import terms_of
 from threefold.features.desk.desk_feeder import DeskFeeder
 from threefold.features.failover.failover_checks import overdue_of
-from threefold.features.patroni.catch_up_wiring import serve_catch_up
+from threefold.features.patroni.store_source import serve_catch_up
 from threefold.health.alerts.last_alert import LastAlert
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.monitor.leader_checks import leader_checks

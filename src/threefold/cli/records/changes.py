@@ -14,7 +14,7 @@ from threefold.cli.records.options import (
     ChangesOptions,
 )
 from threefold.cli.records.repeated_options import command_options
-from threefold.features.undo.log.table_counts import describe_counts
+from threefold.features.undo.log.file_names import describe_counts
 from threefold.features.undo.results import ChangeList, ChangeSummary
 from threefold.features.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock

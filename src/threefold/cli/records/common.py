@@ -16,10 +16,10 @@ from zoneinfo import ZoneInfo
 from threefold.cli.records.login import LoginDialogue
 from threefold.cli.records.options import RecordsOptions
 from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
-from threefold.features.undo.moments import parse_moment
+from threefold.features.undo.names import parse_moment
 from threefold.features.undo.results import AuditEntry
-from threefold.features.undo.role_login import NeedsLogin, RoleLogin
 from threefold.features.undo.service import RecordsService
+from threefold.features.undo.session import NeedsLogin, RoleLogin
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener

@@ -8,7 +8,7 @@ from typing import Final
 
 from threefold.cli.records.view import known_change, wrapped
 from threefold.cli.shared.output import Output
-from threefold.features.undo.role_login import LoginRejected, NeedsLogin, PasswordRequired, RoleLogin
+from threefold.features.undo.session import LoginRejected, NeedsLogin, PasswordRequired, RoleLogin
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import sentence
 

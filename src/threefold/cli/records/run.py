@@ -14,8 +14,8 @@ from threefold.cli.records.options import (
 )
 from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import user_at_host
-from threefold.features.undo.command import command_words
 from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.features.undo.summary import command_words
 from threefold.kernel.machine.malloc import return_all_buffers
 
 

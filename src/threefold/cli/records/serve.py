@@ -15,11 +15,11 @@ from threefold.cli.records.options import (
 )
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.output import Output
-from threefold.features.undo.role_login import RoleLogin
 from threefold.features.undo.service import RecordsService
+from threefold.features.undo.session import RoleLogin
 from threefold.features.undo.undo_wiring import open_records
 from threefold.features.undo.web import access, app, jobs
-from threefold.features.undo.web.on_demand import OnDemandService
+from threefold.features.undo.web.jobs import OnDemandService
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.clock import SystemClock

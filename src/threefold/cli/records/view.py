@@ -15,8 +15,7 @@ from rich.segment import Segment
 from rich.style import Style
 
 from threefold.cli.shared.invocation import program_as_typed
-from threefold.features.undo.command import with_options
-from threefold.features.undo.log.table_counts import describe_counts
+from threefold.features.undo.log.file_names import describe_counts
 from threefold.features.undo.results import (
     FILE_LABELS,
     LABELS,
@@ -33,6 +32,7 @@ from threefold.features.undo.results import (
     TableReport,
     WriteReport,
 )
+from threefold.features.undo.summary import with_options
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 

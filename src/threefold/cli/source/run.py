@@ -22,7 +22,7 @@ from threefold.cli.source.options import (
     RunOptions,
     StatusOptions,
 )
-from threefold.features.managed_database import operations, preflight, promotion, rehearsal
+from threefold.features.managed_database import operations, preflight, promotion
 from threefold.features.managed_database.assessment import assess_copy
 from threefold.features.managed_database.follower import CopyPromoted, Follower
 from threefold.features.managed_database.observation import observe
@@ -48,7 +48,7 @@ def check(given: CheckOptions) -> None:
     output, found = given.output, given.settings
     source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
     findings = _execute(preflight.check(source, finder, clock), output)
-    findings += _execute(rehearsal.rehearse(source, finder, clock), output)
+    findings += _execute(preflight.rehearse(source, finder, clock), output)
     findings.sort(key=lambda each: not each.is_fault)
     problems = sum(each.is_fault for each in findings)
     records = [

@@ -16,8 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from threefold.features.calls.connector import Destination, Routing, State, other_centre
-from threefold.features.calls.switch_record import CallRecord, Centre
+from threefold.features.calls.switch_record import CallRecord, Centre, Destination, Routing, State, other_centre
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.http_client import NoAnswer, Request, Response, send
 

@@ -1,7 +1,7 @@
-"""Decides which actions the overview offers in a state, and which of them leads. No I/O.
+"""Decides what a page leads with in a state: the reason, and the actions that it offers. No I/O.
 
-The state and its reasons come from the judgement of health. An offer only opens a page or a preview, which checks again
-whether the action is possible.
+The leading reason is the cause, as in the alerts. The state and its reasons come from the judgement of health. An offer
+only opens a page or a preview, which checks again whether the action is possible.
 """
 
 from __future__ import annotations
@@ -10,11 +10,30 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.health.rules.cause_words import what_happened
+from threefold.health.rules.causes import Event, events_of
 from threefold.health.status import site_words
 from threefold.health.status.system_status import ProtectionStatus, Sites
+from threefold.kernel.output.finding import Finding, Origin
+from threefold.protect.primary.commit_wait import GOES_ON
 from threefold.storage.quorum.constants import QUORUM
 
 _RECEIVING: Final = frozenset({"streaming", "waiting-for-stores", "spooling"})
+
+
+def with_cause_first(status: ProtectionStatus) -> ProtectionStatus:
+    """Put the causes before their consequences. That work goes on unprotected stays first, with its cause next."""
+    events = events_of(status.assessment.reasons)
+    reasons = dict.fromkeys([*map(_cause_of, events), *status.assessment.reasons])
+    ordered = sorted(reasons, key=lambda each: each.text != GOES_ON)
+    return replace(status, assessment=replace(status.assessment, reasons=tuple(ordered)))
+
+
+def _cause_of(event: Event) -> Finding:
+    """Return the event's cause. The finding of one store does not say that several have failed."""
+    if event.origin is Origin.STORES and event.cause.kind == "store":
+        return replace(event.cause, id="stores", cause=what_happened(event))
+    return event.cause
 
 
 @dataclass(frozen=True, slots=True)

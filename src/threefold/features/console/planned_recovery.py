@@ -1,4 +1,7 @@
-"""What a recovery to a typed moment would restore, how long it would take, and why it cannot start."""
+"""What a recovery to a typed moment would restore, how long it would take, and why it cannot start.
+
+Where histories are undecided (recover/plan/histories.py), the preview offers the choice between them.
+"""
 
 from __future__ import annotations
 
@@ -6,21 +9,21 @@ import asyncio
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from pathlib import Path
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from threefold.features.console.history_choice import HistoryField
 from threefold.features.cost.measurements import last_recovery
 from threefold.features.drill.reports.stored import StoredReports
-from threefold.features.undo.moments import parse_moment
+from threefold.features.undo.names import parse_moment
 from threefold.health.rules.judged_sets import wanted_sets
-from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.parsing.time_text import clean, iso
 from threefold.kernel.parsing.zones import check_not_repeated
+from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.recover.before.first_questions import points_of_all_parts
 from threefold.recover.before.periods import NOT_KEPT, nearest_recoverable, neighbours, period_at, periods_of
@@ -29,17 +32,85 @@ from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, Sizes, est
 from threefold.recover.estimate.outlook import StoredFiles, stored_files
 from threefold.recover.estimate.words import about, rates_sentences
 from threefold.recover.folder.destination import Destination, existing_parent
+from threefold.recover.plan.histories import HistoryChoice, within_fork
 from threefold.recover.plan.log_part import part_for
 from threefold.recover.plan.replay_plan import Plan, choose
 from threefold.recover.plan.single_moments import pinned_snapshot, time_target, with_exact_time
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Target, Time, parse_target
 from threefold.recover.point.after_upgrade import programs_for
+from threefold.recover.point.history_question import HistoryFacts
+from threefold.recover.point.stored_histories import StoredHistories, read_open_fork
 from threefold.recover.wal.feed import room_needed
 from threefold.settings.components import Components
 from threefold.storage.traffic.request_counts import Recovered
 from threefold.storage.traffic.traffic_recorder import read_record
+from threefold.storage.vault.chunk_store import Vault
 
 _DETAILS_TIMEOUT_S: Final = 3.0
+
+
+@dataclass
+class HistoryField:
+    """The form's field ``history``. `narrow` sets what it has ``chosen``, and the histories that are ``offered``."""
+
+    typed: str = ""
+    chosen: HistoryChoice | None = None
+    offered: list[dict[str, Any]] = field(default_factory=list)
+    _fork: OpenFork | None = None  # at which the chosen history ends
+
+    @property
+    def number(self) -> int | None:
+        """Return the number of the chosen history, or None."""
+        return self.chosen.number if self.chosen else None
+
+    @property
+    def arguments(self) -> list[str]:
+        """Return the option of `threefold recover` for the choice."""
+        return [f"--history={self.number}"] if self.chosen else []
+
+    @property
+    def facts(self) -> dict[str, Any]:
+        """Return what templates/previews/recover-first.html shows."""
+        return {"histories": self.offered, "history": self.typed}
+
+    def reachable(self, target: Target) -> Target:
+        """Return the target, or the end of the chosen history if an open fork ends that earlier. Raises BadInput."""
+        return within_fork(self._fork, target) if self._fork else target
+
+    async def narrow(self, parts: Components, all_parts: list[RecoveryPoints], target: Target) -> list[RecoveryPoints]:
+        """Return the recovery points of the chosen history, or all of them if the target needs no choice.
+
+        Raises Refused if it needs one, BadInput for an unknown history, and NotFound for one without a snapshot.
+        """
+        newest, catalogue = all_parts[-1].extent, all_parts[-1].catalogue
+        if newest is None:
+            return all_parts
+        vault = Vault(parts.stores, parts.keyring, parts.clock)
+        stored = await StoredHistories.read(vault, newest, await read_open_fork(vault))
+        if not stored.boundaries:
+            if self.typed:
+                raise BadInput("the stores show no undecided histories", hint="go back, and open the preview again")
+            return all_parts
+        if not (self.typed or stored.needs_choice(target, catalogue.summaries)):
+            return all_parts
+        question = await stored.question(catalogue.summaries)
+        self.offered = [_shown(each) for each in question.histories]
+        if self.typed not in {str(each.number) for each in question.histories}:
+            raise Refused(question.message, hint="choose one below; a copy of each shows what it contains")
+        chosen = self.chosen = question.choice(int(self.typed))
+        self._fork = stored.fork if chosen.ends_at_fork else None
+        own = {each.extent.part: each for each in all_parts if each.extent and each.extent.part in chosen.parts}
+        snapshots = chosen.snapshots(catalogue.summaries)
+        lacks_end = chosen.last_part(newest) not in own and isinstance(target, Latest | Immediate)
+        if lacks_end or not snapshots:
+            raise NotFound(f"history {chosen.number} has no snapshot for this moment", hint="choose another one below")
+        return [replace(each, catalogue=replace(catalogue, summaries=tuple(snapshots))) for each in own.values()]
+
+
+def _shown(history: HistoryFacts) -> dict[str, Any]:
+    """Describe a history as JSON, which a job can keep."""
+    period = {"first": history.first.isoformat(), "last": history.last.isoformat()}
+    return {"number": history.number, "place": history.place, "contents": history.contents, **period}
 
 
 class NotRecoverable(BadInput):

@@ -17,10 +17,8 @@ from threefold.features.undo.results import WriteReport
 from threefold.features.undo.service import RecordsService
 from threefold.features.undo.undo_wiring import open_records, past_copies_folder
 from threefold.features.undo.web import access, app
-from threefold.features.undo.web.job import Job as RecordsJob
-from threefold.features.undo.web.job import error_json
-from threefold.features.undo.web.jobs import JobRunner
-from threefold.features.undo.web.on_demand import OnDemandService
+from threefold.features.undo.web.jobs import Job as RecordsJob
+from threefold.features.undo.web.jobs import JobRunner, OnDemandService, error_json
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.settings.components import open_parts

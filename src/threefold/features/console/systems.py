@@ -1,17 +1,16 @@
-"""The systems that a console shows. Their stores are asked only for a request."""
+"""The systems that a console shows. Their stores are asked only on demand, once for all requests that need a value."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Final
+from typing import Final, Generic, TypeVar
 
-from threefold.features.console.reading import Reading
 from threefold.features.undo.alerts.beacon import read_state
 from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.monitor.stored_facts import Snapshots, read_snapshots
@@ -23,8 +22,13 @@ from threefold.host.serving.open_system import OpenSystem, SharedBySystems
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import NotFound, ThreefoldError
+from threefold.kernel.output.words import first_line
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.report import log_event
 from threefold.settings.components import Components, named_stores, read_membership
 from threefold.settings.sections.sections import Settings
+
+T = TypeVar("T")
 
 # A page claims protection only from a measurement that began at most this long before its request. console.js hides
 # the claim 3.5 s after the request, so no claim is older than 5 s.
@@ -35,6 +39,53 @@ _MIN_RARE_S: Final = 20.0  # how often the answers that change rarely are read
 _RARE_S_PER_SYSTEM: Final = 1.0
 _FOLDER_READ_S: Final = 5.0
 _AT_ONCE: Final = 8  # systems of the list; more would use up each other's time limits
+
+
+class Reading(Generic[T]):
+    """Shares the result of a slow read among the console's requests, with one read at a time.
+
+    ``value`` is the last result, and None before the first. ``began`` is the monotonic time at which its read began.
+    """
+
+    def __init__(self, read: Callable[[], Awaitable[T]], clock: Clock) -> None:
+        self.value: T | ThreefoldError | None = None
+        self.began = -inf
+        self._read = read
+        self._clock = clock
+        self._task: asyncio.Task[None] | None = None
+
+    async def since(self, oldest: float) -> T | ThreefoldError:
+        """The result of a read that began at ``oldest`` or later."""
+        while self.began < oldest:
+            if self._task is None or self._task.done():
+                self._task = asyncio.create_task(self._run())
+            await asyncio.shield(self._task)
+        return self.value  # type: ignore[return-value]
+
+    async def wait(self, oldest: float, wait_s: float | None) -> None:
+        """Wait at most ``wait_s`` for a read that began at ``oldest`` or later. A late read goes on."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self.since(oldest)
+
+    def drop_if_before(self, oldest: float) -> None:
+        if self.began < oldest:
+            self.value, self.began = None, -inf
+
+    async def close(self) -> None:
+        if self._task is not None:
+            await cancel_and_wait(self._task)
+
+    async def _run(self) -> None:
+        began = self._clock.monotonic()
+        try:
+            self.value = await self._read()
+        except ThreefoldError as error:
+            self.value = error
+        except Exception as error:  # noqa: BLE001 - one system must not hide the others
+            log_event("cannot measure a system", level="error", reason=first_line(error), exc_info=True)
+            self.value = ThreefoldError(f"internal error: {first_line(error)}", hint="the console's log has it")
+        self.began = began
 
 
 class System:

@@ -13,7 +13,7 @@ from typing import Final
 from threefold.features.cost.measurements import DAY_S, YEAR_S, Flow, Growth
 from threefold.features.cost.model import MONTHS, requests_cost, retained_data, storage_cost
 from threefold.features.cost.prices import Provider
-from threefold.features.cost.write_rates import entry_rate, lagging_store, log_write_rate
+from threefold.features.cost.projection import entry_rate, lagging_store, log_write_rate
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.terms import SPARSE_BEACON_S, StoreTerms
 from threefold.storage.vault.retention import RetentionPolicy

@@ -1,20 +1,27 @@
-"""Sends a site's requests to its emergency desk (kernel/protocols/desk_protocol.py)."""
+"""The site's client of its emergency desk (kernel/protocols/desk_protocol.py), and what it sends besides feeds.
+
+That is the site's heartbeat, and the test of the desk's mail server.
+"""
 
 from __future__ import annotations
 
 import json
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from threefold.health.alerts.alerts_wiring import connection_tests
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.network import http_client
+from threefold.kernel.network.tls import client_context
 from threefold.kernel.protocols import desk_protocol
 from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
+from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.settings.sections.sections import Settings
 
 _TIMEOUT_S: Final = 10.0
 _FEED_TIMEOUT_S: Final = 1800.0
@@ -93,3 +100,35 @@ def _object_in(response: http_client.Response) -> Mapping[str, Any]:
         if isinstance(found := response.json(), dict):
             return found
     return {}
+
+
+def connected_desk(settings: Settings) -> DeskClient:
+    """Return the client for the desk of the settings. Raises BadInput if they have none."""
+    desk = settings.desk
+    if desk.url is None or desk.key is None:
+        raise BadInput("no emergency desk is connected", hint="run `threefold desk connect URL`, or add --dry-run")
+    return desk_client(settings, desk.url, settings.secret(desk.key))
+
+
+def desk_client(settings: Settings, url: str, key: str) -> DeskClient:
+    """Return a client that trusts the certificates of the settings. Raises BadInput."""
+    ca_file = settings.desk.ca_file
+    return DeskClient(url, key, client_context(settings.path(ca_file), "[desk] ca_file") if ca_file else None)
+
+
+def heartbeat_of(settings: Settings, leader: LeaderStatus, failure: str = "") -> Heartbeat:
+    """Describe the database that this leader protects."""
+    history = f"{leader.system_identifier}/{leader.timeline}"
+    return Heartbeat(leader.host, history, settings.desk.every.total_seconds(), failure)
+
+
+def notice_test(settings: Settings) -> Callable[[], None] | None:
+    """Return a test that offers the server of [crm.mail] a notice, and sends none. None: there is no such server."""
+    mail = settings.crm.mail if settings.crm else None
+    if mail is None or mail.smtp_server is None or mail.address is None:
+        return None
+    recipient = settings.desk.administrator or mail.address
+    server = {name: getattr(mail, name) for name in ("smtp_server", "smtp_tls", "smtp_user", "smtp_password", "oauth")}
+    server |= {"smtp_ca_file": mail.ca_file, "email_from": mail.address, "email": (recipient,)}
+    as_alerts = settings.model_copy(update={"alerts": settings.alerts.model_copy(update=server)})
+    return connection_tests(as_alerts)[recipient]

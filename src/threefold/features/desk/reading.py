@@ -1,4 +1,6 @@
-"""Runs the two queries in one read-only transaction, and packs their rows into a feed.
+"""Reads a feed for the desk: runs the two queries in one read-only transaction, and packs their rows.
+
+The queries are those of the settings, of the application's preset, or of our own CRM.
 
 The feed is complete before any of it is sent, so a query that fails halfway changes nothing. Only its compressed form
 stays in memory.
@@ -10,7 +12,8 @@ import hashlib
 import json
 import zlib
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
 from datetime import date
 from typing import Any, Final
 
@@ -19,15 +22,25 @@ from psycopg import pq
 from psycopg.rows import dict_row
 
 from threefold.features.desk import rows
-from threefold.features.desk.queries import SESSION, Queries
 from threefold.features.desk.rows import Record, wrong_query
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.output.words import first_line, size
 from threefold.kernel.protocols.desk_protocol import MAX_FEED_BYTES, MAX_ROWS
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.postgres.text_loader import with_text
+from threefold.protect.applications.known_applications import Preset, PresetQuery
+from threefold.protect.applications.recognition import application_in
+
+SESSION: Final = "desk feed by threefold"  # a name that begins with ours would wake an idle leader
+_EXAMPLE: Final = 'customers = "SELECT id, name, email, phone FROM customers"'
+_SCHEMAS: Final = """
+SELECT nspname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relkind IN ('r', 'p') AND relname = ANY(%s) GROUP BY 1 HAVING count(*) = %s ORDER BY 1
+"""
 
 _Connection = psycopg.AsyncConnection[dict[str, Any]]
 
@@ -38,6 +51,59 @@ _EXAMPLES: Final = 5
 _RESTRICTIONS: Final = """
 SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY; SET LOCAL row_security = off; SET LOCAL DateStyle = ISO;
 SET LOCAL statement_timeout = '5min'; SET LOCAL lock_timeout = '10s'; SET LOCAL cursor_tuple_fraction = 1"""
+
+
+@dataclass(frozen=True, slots=True)
+class Queries:
+    """The queries of a feed. ``orders`` is "" if there is none. ``origin`` says where ``customers`` comes from."""
+
+    database: str
+    origin: str
+    customers: str
+    orders: str
+
+
+async def choose_queries(
+    dsn: str, database: str, customers: str | None, orders: str | None, of_crm: Callable[[], Preset] | None
+) -> Queries:
+    """Complete the queries of the settings with those of the database's application.
+
+    ``of_crm`` loads the preset of the included CRM, if that is installed. Raises BadInput, Unavailable.
+    """
+    async with read_only_session(dsn, dbname=database, application_name=SESSION) as sql:
+        application = await application_in(sql, database)
+        preset = application.preset if application else None
+        if preset is None and of_crm is not None:
+            preset = of_crm()
+        origin = "the settings"
+        if preset and not customers:
+            origin = f"the preset for {preset.name}"
+            customers = await _first_that_fits(sql, preset.customers)
+        if preset and orders is None:
+            orders = await _first_that_fits(sql, preset.orders)
+    if not customers:
+        raise BadInput(
+            f"no preset has a query for the customers in the database {database}",
+            hint="add your own to the settings, as docs/reference/desk.md describes:\n"
+            f'  [desk]\n  database = "{database}"\n  {_EXAMPLE}',
+        )
+    return Queries(database, origin, customers, (orders or "").strip())
+
+
+async def _first_that_fits(sql: SqlLink, candidates: Sequence[PresetQuery]) -> str:
+    """Return the first query whose tables exist, for their schema; "" if there is none. Raises BadInput."""
+    for each in candidates:
+        schemas = [row["nspname"] for row in await sql.rows(_SCHEMAS, list(each.tables), len(each.tables))]
+        if "public" in schemas:
+            schemas = ["public"]
+        if len(schemas) > 1:  # such as the workspaces of several companies
+            raise BadInput(
+                f"several schemas have the application's tables: {', '.join(schemas[:5])}",
+                hint="set customers and orders in [desk] for one of them: docs/reference/desk.md",
+            )
+        if schemas:
+            return each.query.replace("{schema}", identifier(schemas[0]))
+    return ""
 
 
 class Feed:

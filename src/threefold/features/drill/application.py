@@ -2,29 +2,44 @@
 
 A check that succeeds without a login to the copy proves nothing, and may have used production. So the drill counts the
 logins at its port and the transactions that committed a write in the copy, where nothing else writes.
+
+The application's command gets the recovered files, and is kept away from production's. A mount namespace puts the
+recovered sets at their original paths. Where the machine allows none, as in most containers, Landlock denies these
+paths. Each way is tried with an empty command first, so the report states only what is in force.
 """
 
 from __future__ import annotations
 
+import asyncio
+import os
 import re
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+import socket
+import subprocess
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 from urllib.parse import quote
 
 import psycopg
 
 from threefold.features.drill.commands import running
 from threefold.features.drill.copy import Connection, Copy, Login, rows_of
-from threefold.features.drill.file_access import FileAccess
-from threefold.features.drill.relay import HOST, Relay
 from threefold.features.drill.result import Check, Isolation, TableResult
-from threefold.features.drill.sandbox import Sandbox
+from threefold.features.drill.sandbox import Sandbox, with_mounts
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.network.http_client import Fault, NoAnswer, Reading, Request, send
 from threefold.kernel.output.words import first_line
+
+HOST: Final = "127.0.0.1"
+_AUTHENTICATION_OK: Final = b"R\0\0\0\x08\0\0\0\0"
+_LOGIN_BYTES: Final = 4096  # more than the server sends before it
+_PIECE_BYTES: Final = 65536
+
+_VARIABLE: Final = "THREEFOLD_DRILL_FILES_"
+_OTHER_PATHS: Final = "A hard link or a second mount of production's files is not covered."
 
 _COMMAND: Final = "The application's command logs in and writes"
 _URL: Final = "The test instance logs in and writes"
@@ -53,6 +68,139 @@ _ISOLATED_HINT: Final = (
     f"{HINT}. The command can connect only to the copy; if it needs more, set `command_ports` or `isolate_command` in "
     "[[drill.plan]]"
 )
+
+
+class Relay:
+    """The port is reserved from the start, and accepts connections after `open`. ``port``: 0 for any."""
+
+    def __init__(self, target: str, port: int = 0) -> None:
+        self.logins = 0
+        self._target = target
+        self._socket = socket.socket()
+        self._server: asyncio.Server | None = None
+        self._writers: set[asyncio.StreamWriter] = set()
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            self._socket.bind((HOST, port))
+        except OSError as error:
+            self._socket.close()
+            raise Unavailable(
+                f"cannot open port {port} for the copy: {error.strerror}",
+                hint="give the test instance a port that no other server uses, and set it as `port` in [[drill.plan]]",
+            ) from None
+        self.port: int = self._socket.getsockname()[1]
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        if self._server is not None:
+            self._server.close()
+        self._socket.close()
+        for writer in self._writers:
+            writer.transport.abort()
+
+    async def open(self) -> None:
+        self._server = await asyncio.start_server(self._serve, sock=self._socket)
+
+    async def _serve(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+        own = {to_client}
+        try:
+            with suppress(OSError, asyncio.CancelledError):  # asyncio logs a handler that is cancelled
+                from_copy, to_copy = await asyncio.open_unix_connection(self._target)
+                own.add(to_copy)
+                self._writers |= own
+                await asyncio.gather(self._pass(from_client, to_copy), self._pass(from_copy, to_client, watch=True))
+        finally:
+            self._writers -= own
+            for writer in own:
+                writer.close()
+
+    async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, watch: bool = False) -> None:
+        seen = b""
+        with suppress(OSError):
+            while data := await reader.read(_PIECE_BYTES):
+                if watch:
+                    seen += data
+                    self.logins += _AUTHENTICATION_OK in seen
+                    watch = _AUTHENTICATION_OK not in seen and len(seen) < _LOGIN_BYTES
+                writer.write(data)
+                await writer.drain()
+        writer.close()
+
+
+@dataclass(frozen=True, slots=True)
+class FileAccess:
+    """Which files the drill's command sees: the recovered ones, and possibly those of production.
+
+    ``recovered`` gives the recovered path for each set's name. ``mounted`` gives the recovered path for each original
+    one, parents first. ``exposed`` holds production's paths that nothing protects.
+    """
+
+    recovered: Mapping[str, Path] = field(default_factory=dict)
+    mounted: Mapping[Path, Path] = field(default_factory=dict)
+    denied: tuple[Path, ...] = ()
+    exposed: tuple[Path, ...] = ()
+
+    @property
+    def variables(self) -> dict[str, str]:
+        return {_VARIABLE + name.upper().replace("-", "_"): str(path) for name, path in self.recovered.items()}
+
+    def restriction(self, sandbox: Sandbox, ports: Collection[int] | None) -> Callable[[], None] | None:
+        """What runs between fork and exec. ``ports``: None leaves the network open."""
+        inner = None if ports is None else sandbox.for_command(ports, self.denied, self.recovered.values())
+        return with_mounts(self.mounted, inner) if self.mounted else inner
+
+    @property
+    def measures(self) -> list[str]:
+        found = [f"The application's command gets the recovered files in {', '.join(self.variables)}."]
+        if self.mounted:
+            found.append(
+                f"A mount namespace gives it the recovered files in place of production's at {_listed(self.mounted)}, "
+                "so it can neither read nor write production's there."
+            )
+        if self.denied:
+            found.append(f"Landlock denies it reading and writing production's files in {_listed(self.denied)}.")
+        return found
+
+    @property
+    def limits(self) -> list[str]:
+        if self.exposed:
+            return [f"The application's command could read and write production's files in {_listed(self.exposed)}."]
+        if self.denied:
+            seen = "The application's command can list the names of production's files, and change modes and times."
+            return [seen, _OTHER_PATHS]
+        return [_OTHER_PATHS] if self.mounted else []
+
+
+def file_access(sets: Mapping[Path, Sequence[Path]], sandbox: Sandbox, *, isolate: bool, cwd: Path) -> FileAccess:
+    """Choose how to keep the drill's command from production's files: by mounts, by denial, or not at all.
+
+    ``sets`` gives production's paths for each recovered path, which has the set's name.
+    """
+    recovered = {path.name: path for path in sets}
+    here = dict(sorted((old.resolve(), new) for new in sets for old in sets[new] if os.path.exists(old)))  # noqa: PTH110
+    if not here:
+        return FileAccess(recovered)
+    hides_itself = any(new.is_relative_to(old) for new in sets for old in here)
+    if isolate and not hides_itself and _starts(with_mounts(here, None), cwd):
+        return FileAccess(recovered, mounted=here)
+    denying = FileAccess(recovered, denied=tuple(here))
+    if isolate and sandbox.limits_commands and _starts(denying.restriction(sandbox, ()), cwd):
+        return denying
+    return FileAccess(recovered, exposed=tuple(here))
+
+
+def _starts(before_exec: Callable[[], None] | None, cwd: Path) -> bool:
+    try:
+        subprocess.run(["/bin/sh", "-c", ":"], preexec_fn=before_exec, cwd=cwd, env={}, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return False
+    return True
+
+
+def _listed(paths: Collection[Path]) -> str:
+    return ", ".join(map(str, paths))
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,7 @@ _FROM_THE_START: Final = {
     "unix_socket_permissions": "0777",
     "unix_socket_group": "",
     "autovacuum": "off",  # so that every transaction is the drill's or the application's
-    "wal_keep_size": "1000000GB",  # recovery_point.py reads the replayed WAL
+    "wal_keep_size": "1000000GB",  # preparation.py reads the replayed WAL
     "full_page_writes": "off",  # otherwise reading a table can write all its pages to the WAL, for their hint bits
     "ignore_checksum_failure": "off",
     "zero_damaged_pages": "off",

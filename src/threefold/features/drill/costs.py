@@ -1,14 +1,15 @@
-"""What a drill will need in time, disk and money, and what it has cost. Pure."""
+"""What a drill will need in time, disk and money, and how that estimate compares with what it measured. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.features.cost.prices import Prices, Provider, guess_note
-from threefold.features.drill.result import Cost, Estimate, StoreUse, Timing
-from threefold.kernel.output.words import size
+from threefold.features.drill.result import Cost, DrillResult, Estimate, StoreUse, Timing
+from threefold.kernel.output.words import duration, size
+from threefold.recover.estimate.estimate import Sizes, measured_times, rates_after
 from threefold.recover.estimate.words import about, rates_sentences
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.traffic import Traffic
@@ -23,6 +24,8 @@ _BYTES_PER_READ: Final = 2**20
 _WATCH_READS_S: Final = 22  # disaster.py
 _MARGIN_BYTES: Final = 128 * 2**20
 _BLOCK_BYTES: Final = 4096
+
+_OUTSIDE_THE_ESTIMATE = ("promote", "application")  # phases
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,3 +121,24 @@ def _use(name: str, provider: Provider, traffic: list[Traffic]) -> StoreUse:
     money = sum(each.requests * prices.get(each.operation, provider.put) for each in traffic) / _MILLION
     money += (read * provider.egress + written * provider.ingress) / _GB
     return StoreUse(name, sum(each.requests for each in traffic), read, written, money)
+
+
+def with_measurement(timing: Timing, result: DrillResult, snapshot_bytes: int, log_bytes: int) -> Timing:
+    """Add the times and the rates of a drill that has recovered the database and the files."""
+    sets = result.files.sets
+    sizes = Sizes(snapshot_bytes, log_bytes, sum(each.files for each in sets), sum(each.size_bytes for each in sets))
+    seconds = {each.name: each.seconds for each in result.phases if each.name not in _OUTSIDE_THE_ESTIMATE}
+    log_s = seconds.get("wal", 0.0) + seconds.get("replay", 0.0)
+    measured = measured_times(sum(seconds.values()), seconds.get("restore", 0.0), log_s, seconds.get("files", 0.0))
+    rates = rates_after(timing.rates, sizes, measured, result.began_at, result.scope.machine)
+    return replace(timing, measured_sizes=sizes, measured=measured, next_rates=rates)
+
+
+def comparison(timing: Timing) -> str:
+    """Say how the measured time of the recovery differs from the estimate."""
+    estimated = f"{about(timing.estimated.total)} to recover"
+    if timing.measured is None:
+        return f"{estimated}; not measured"
+    change = round(100 * (timing.measured.total / timing.estimated.total - 1))
+    difference = f"{abs(change)} % {'longer' if change > 0 else 'shorter'}" if change else "the same"
+    return f"{estimated}; measured {duration(timing.measured.total)}, {difference}"

@@ -29,8 +29,7 @@ from threefold.features.drill.workspace import Workspace
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.promotion import Promotion, promote
 from threefold.features.managed_database.source_wiring import source_config
-from threefold.features.plan.stored_entries import StoredEntries
-from threefold.features.plan.stored_plan import StoredPlan, read_plan
+from threefold.features.plan.stored_plan import StoredEntries, StoredPlan, read_plan
 from threefold.features.plan.timeline import merged
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError

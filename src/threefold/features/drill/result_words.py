@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from threefold.features.drill.costs import comparison
 from threefold.features.drill.reports.wording import money
 from threefold.features.drill.result import DrillResult, Estimate, Step
-from threefold.features.drill.timing import comparison
 from threefold.kernel.output.words import duration, plural, size
 
 

@@ -1,4 +1,7 @@
-"""The steps of a drill, in their order. Each adds its facts to `Steps.result`, so a failure keeps the earlier ones."""
+"""The steps of a drill, in their order. Each adds its facts to `Steps.result`, so a failure keeps the earlier ones.
+
+The result also says what the drill has not checked. These sentences are limits of the method, not deviations.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +13,16 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from threefold.features.drill import application, files, isolation, new_machine
+from threefold.features.drill.application import ApplicationCheck, FileAccess, file_access
 from threefold.features.drill.copy import Copy, own_settings, server_options
+from threefold.features.drill.costs import with_measurement
 from threefold.features.drill.criteria import missed, objectives_of
-from threefold.features.drill.file_access import FileAccess, file_access
 from threefold.features.drill.integrity import check_integrity
-from threefold.features.drill.limits import general_limits, machine_limits
-from threefold.features.drill.preparation import Preparation, prepare
-from threefold.features.drill.recovery_point import recovery_point
+from threefold.features.drill.new_machine import Needs
+from threefold.features.drill.preparation import Preparation, prepare, recovery_point
 from threefold.features.drill.result import Check, DrillResult, Estimate, FileResults, Phase
 from threefold.features.drill.setup import CrmPart, DrillSetup, PlanExport
 from threefold.features.drill.step_log import StepLog
-from threefold.features.drill.timing import with_measurement
 from threefold.features.drill.workspace import WORK_DIR_HINT
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.postgres.server.process import Server
@@ -30,6 +32,14 @@ from threefold.recover.request import RecoveryRequest, RecoveryResult
 from threefold.recover.run import recover
 from threefold.storage.files.choice import Moment
 from threefold.storage.vault.server_record import ServerRecord
+
+_FILES: Final = "Files outside the database, such as attachments and uploads, were not recovered or checked."
+_ALWAYS: Final = (
+    "The rows were not compared with production's.",
+    "The copy had the drill's access rules, so the clients' rules in pg_hba.conf and their addresses were not tried.",
+    "The recovery time does not include the decision, or the set-up of a machine and of the application.",
+)
+_CRM: Final = "The CRM's mail servers, webhooks, erasure ledger and telephone system were not tried."
 
 _PHASES: Final = {
     "plan": "Find the recovery point",
@@ -43,6 +53,36 @@ _PHASES: Final = {
 _MANAGED: Final = "the database is a copy of a managed one, and the stores do not show how far behind it was"
 _OWN_ADDRESSES: Final = ("port is ", "listen_addresses is ")  # notes that apply only to the copy
 _NO_CHECK: Final = Check("The application itself", None, "no check is set up; add `command` or `url` to [[drill.plan]]")
+
+
+def general_limits(wanted: ApplicationCheck, sets: Sequence[str], *, has_crm: bool) -> Iterator[str]:
+    """Yield the sentences that say what a drill with these settings does not check.
+
+    ``sets`` holds the names in [[files]]. With sets, the drill finds out later which files the command can reach.
+    """
+    command = wanted.command and not sets
+    readers = [name for name, used in (("command", command), ("test instance", wanted.url)) if used]
+    files = f"Files outside the database and outside [[files]] ({', '.join(sets)}) were not recovered or checked."
+    yield (files if sets else _FILES) + (
+        f" The {' and the '.join(readers)} may have read production's files." if readers else ""
+    )
+    yield from _ALWAYS
+    if not wanted.url:
+        yield "The roles' own passwords were not tried: the drill set new ones in the copy."
+    if has_crm:
+        yield _CRM
+
+
+def machine_limits(needs: Needs, replaced: Sequence[str]) -> Iterator[str]:
+    """Yield the sentences that say what the drill does not prove about a recovery on a new machine.
+
+    ``replaced`` names the primary's settings for which the copy had other values.
+    """
+    lists = {"extensions": needs.extensions, "locales": needs.locales}
+    named = "".join(f"; {kind}: {', '.join(names)}" for kind, names in lists.items() if names)
+    yield f"A new machine needs the software that the copy took from this one: PostgreSQL with its dictionaries{named}."
+    if replaced:
+        yield f"The copy did not start with the primary's values of {', '.join(replaced)}."
 
 
 class Steps:

@@ -1,19 +1,24 @@
-"""The folder of a drill, the record for the case that the drill is killed, and the checks of the clean-up.
+"""A drill's place on its machine: its turn, its folder, and their clean-up, also after the drill was killed.
 
 Each system and user has one folder name, so its lock also keeps a second drill from starting.
+
+A drill must not take the machine away from production, or from the drills of other systems.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from pydantic import TypeAdapter
 
 from threefold.features.drill.result import Check, DrillResult
+from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused
+from threefold.recover.folder.running_mark import present
 from threefold.recover.folder.temporary_copy import TemporaryCopy
 from threefold.recover.folder.writing import write_durably
 
@@ -21,6 +26,10 @@ WORK_DIR_HINT: Final = "name another folder in [drill] work_dir"
 MARK: Final = "THREEFOLD_DRILL"  # in the environment of each command that a drill starts
 _MAX_PATH_BYTES: Final = 85  # the path of a socket has at most 103
 _SHUTDOWN_S: Final = 0.7
+
+_SCHEDULED: Final = "scheduled"  # no system has this id
+_POLL_S: Final = 1.0
+_MAX_WAIT_S: Final = 20 * 3600.0  # a drill that hangs must not hold up the others for good
 
 
 def already_running() -> Refused:
@@ -91,3 +100,24 @@ class Workspace(TemporaryCopy):
             Check("No process is left", not running, f"still running: {running}" if running else "none was found"),
             Check("The copy is deleted", gone, f"{self.path} {'is removed' if gone else 'still has files'}"),
         )
+
+
+@asynccontextmanager
+async def turn_on_machine(clock: Clock, note: Callable[[str], None], name: str = _SCHEDULED) -> AsyncIterator[bool]:
+    """Scheduled drills run one at a time: systems that were set up together are due together. Yields if it waited."""
+    until, waited = clock.monotonic() + _MAX_WAIT_S, False
+    while True:
+        with present("drill", name) as first:
+            if first or clock.monotonic() > until:
+                yield waited
+                return
+        if not waited:
+            note("waiting for the end of another scheduled drill on this machine")
+        waited = True
+        await clock.sleep(_POLL_S)
+
+
+def give_way_for_memory() -> None:
+    """Ask Linux to kill this process and its children before any other if memory runs out."""
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")

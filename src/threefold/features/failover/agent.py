@@ -14,9 +14,8 @@ import os
 from typing import Final
 
 from threefold.features.failover.agent_beacon import AgentStatus, write_agent
-from threefold.features.failover.agent_deps import AgentDeps
+from threefold.features.failover.agent_deps import AgentDeps, JournalView
 from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S
-from threefold.features.failover.journal_view import JournalView
 from threefold.features.failover.redundancy_watch import RedundancyWatch
 from threefold.features.failover.site_evaluator import SiteEvaluator
 from threefold.features.failover.site_role import SiteRole

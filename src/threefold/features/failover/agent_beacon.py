@@ -1,7 +1,7 @@
 """The agent's beacon, ``beacons/agent-{site}``: the status of its site, overwritten every second in every store.
 
 It serves liveness only (invariant 2). `threefold status`, the CRM's banner and the other site's agent read it. An agent
-is alive while its ``run`` or ``beat`` changes. A calm agent (detection/calm.py) writes it every three seconds.
+is alive while its ``run`` or ``beat`` changes. A calm agent (detection/monitor.py) writes it every three seconds.
 """
 
 from __future__ import annotations

@@ -1,21 +1,27 @@
-"""The dependencies that the parts of a site's agent share, and a log that leaves out repeated messages."""
+"""What the parts of a site's agent share: their dependencies, their log, and the journal as the agent last read it."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import Final
 
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor
 from threefold.features.failover.policy import FailoverPolicy
 from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.features.failover.switching.standby_manager import StandbyManager
-from threefold.features.failover.switching.steps import Active
+from threefold.features.failover.switching.steps import Active, Switch, Switches
 from threefold.features.failover.switching.switch import SwitchDeps
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import Report
 from threefold.storage.stores.store import ObjectStore
+
+# The last journal contents are discarded when the journal has been unreadable for longer than this.
+_JOURNAL_MAX_AGE_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,3 +73,53 @@ class OnceLog:
     def forget(self, about: str) -> None:
         """Clear the last message on the topic ``about``, so that the problem is logged again if it returns."""
         self._last_logged.pop(about, None)
+
+
+class JournalView:
+    """The agent's last reading of the journal of switches, which all of its loops share.
+
+    ``switches`` and ``active`` are None while they are unknown. ``changed`` is set when a read finds other content.
+    """
+
+    def __init__(self, deps: AgentDeps) -> None:
+        """Start with the switches and the active site unknown, until the journal is first read."""
+        self._deps = deps
+        self._log_once = OnceLog(deps.report)
+        self.switches: Switches | None = None
+        self.active: Active | None = None
+        self.read_at: float | None = None
+        self.changed = asyncio.Event()
+
+    @property
+    def newest(self) -> Switch | None:
+        """Return the newest switch, or None if there is none or the journal is unknown."""
+        return self.switches.newest if self.switches else None
+
+    async def seems_unchanged(self) -> bool:
+        """Ask two stores whether a new switch was ordered, and return True if neither has an order.
+
+        The view then counts as freshly read. The answer may only postpone a full read (`SwitchJournal.seems_newest`).
+        """
+        if self.switches is None or not await self._deps.journal.seems_newest(self.newest.number if self.newest else 0):
+            return False
+        self.read_at = self._deps.clock.monotonic()
+        return True
+
+    async def read(self) -> None:
+        """Read the journal from the stores, update the view, and set ``changed`` if the switches differ.
+
+        If the stores do not answer, the view is kept until it is `_JOURNAL_MAX_AGE_S` old, and then becomes unknown.
+        """
+        now = self._deps.clock.monotonic
+        try:
+            switches = await self._deps.journal.read()
+        except Unavailable as error:
+            if self.read_at is None or now() - self.read_at > _JOURNAL_MAX_AGE_S:
+                self.switches = self.active = None
+                self._log_once("journal", f"the journal of switches cannot be read: {error.message}")
+            return
+        self.read_at = now()
+        if switches != self.switches:
+            self.switches, self.active = switches, switches.active(self._deps.journal.primary_site)
+            self._log_once.forget("journal")
+            self.changed.set()

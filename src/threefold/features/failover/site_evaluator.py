@@ -1,27 +1,115 @@
-"""Evaluates the active site for the agent of another site, and orders a switch where the policy says so."""
+"""Evaluates the active site for the agent of another site, and orders a switch where the policy says so.
+
+The order states when the failure began, and when it was first diagnosed.
+
+The policy has to know whether the active site is a cluster with a fail-over of its own, and which nodes are alive. The
+manager is read from the settings that the leader has stored, so it is also known while no node answers. The stores are
+asked when a failure begins, so that the answer is there when the policy needs it. A healthy site causes no request.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing
+from collections.abc import Mapping
+from contextlib import aclosing, suppress
+from datetime import datetime, timedelta
 from typing import Any, Final
 
-from threefold.features.failover.agent_deps import AgentDeps, OnceLog
-from threefold.features.failover.cluster_watch import ClusterWatch
-from threefold.features.failover.detection.diagnosis import Diagnosis
+from threefold.features.failover.agent_deps import AgentDeps, JournalView, OnceLog
+from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis import DiagnosisKind as VerdictKind
 from threefold.features.failover.detection.monitor import SiteDiagnoser
-from threefold.features.failover.failure_times import failure_times
-from threefold.features.failover.journal_view import JournalView
-from threefold.features.failover.policy import Action, Advice, ClusterSeen, StandbyReadiness, advise
+from threefold.features.failover.policy import CLUSTER_GRACE_S, Action, Advice, ClusterSeen, StandbyReadiness, advise
 from threefold.features.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
 from threefold.features.failover.upgrade_hold import UpgradeHold
 from threefold.features.standby.machine_fit import build_obstacle
+from threefold.health.requirements.nodes import managed_nodes
+from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.postgres import hosts
+from threefold.protect.primary.cluster_manager import Manager, recorded_manager
 from threefold.storage.quorum.declarations import list_declarations
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.server_record import DOCUMENT_KIND, DocumentName, from_document
+
+_DATED_FAILURES: Final = {DiagnosisKind.SERVICE_DISRUPTION, DiagnosisKind.NETWORK_FAILURE, DiagnosisKind.SITE_FAILURE}
+
+_REREAD_S: Final = 30.0
+_READ_WAIT_S: Final = 3.0
+_ASK_INTERVAL_S: Final = 2.0
 
 _EVALUATION_INTERVAL_S: Final = 0.2
 _FAILURES: Final = frozenset({VerdictKind.SERVICE_DISRUPTION, VerdictKind.SITE_FAILURE, VerdictKind.SLOW})
+
+
+def failure_times(known: dict[str, Any], verdict: Diagnosis, now: datetime) -> dict[str, Any]:
+    """Return when the active site's failure began and when it was first diagnosed, as facts for an order.
+
+    ``known`` is this function's result for the previous diagnosis, and is kept while the failure lasts. The result is
+    empty if ``verdict`` is no failure.
+    """
+    if verdict.kind not in _DATED_FAILURES:
+        return {}
+    began = now - timedelta(seconds=max(verdict.lasted_s, verdict.silent_s))
+    return known or {"began_at": began.isoformat(), "reported_at": now.isoformat()}
+
+
+class ClusterWatch:
+    """Watches whether a cluster manager, such as Patroni, may still repair the active site.
+
+    An instance serves one period in which the site of ``dsn`` is active.
+    """
+
+    def __init__(self, dsn: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+        """Prepare to watch the site of ``dsn``. Whether it has a cluster manager is not known yet."""
+        self._dsn = dsn
+        self._documents = StoredDocuments(stores, keyring, clock, DOCUMENT_KIND)
+        self._clock = clock
+        self._manager: Manager | None = None
+        self._is_known = False
+        self._reading: asyncio.Task[None] | None = None
+        self._read_at = 0.0
+        self._alive: dict[str, Manager] = {}
+        self._asked_at = 0.0
+
+    def prepare(self) -> None:
+        """Start reading the cluster's manager from the stores in the background, unless that was done recently."""
+        now = self._clock.monotonic()
+        if self._reading is None or (self._reading.done() and now - self._read_at > _REREAD_S):
+            self._reading, self._read_at = asyncio.create_task(self._read()), now
+
+    async def seen(self, failed_s: float) -> ClusterSeen | None:
+        """Return what the policy needs to know about the failed site's cluster, or None if it is a plain server.
+
+        ``failed_s`` is how long the failure has lasted. If the stored settings name a manager, the nodes are asked only
+        after its grace period. If they name none, the hosts of a DSN with several hosts are asked immediately.
+        """
+        self.prepare()
+        if self._reading is not None and not self._is_known:
+            await asyncio.wait({self._reading}, timeout=_READ_WAIT_S)
+        if self._manager is not None and failed_s < CLUSTER_GRACE_S:
+            return ClusterSeen(str(self._manager), failed_s)
+        if self._manager is None and not (self._dsn and hosts.has_several(self._dsn)):
+            return None
+        if not self._alive or self._clock.monotonic() - self._asked_at > _ASK_INTERVAL_S:
+            self._alive, self._asked_at = await managed_nodes(self._dsn) if self._dsn else {}, self._clock.monotonic()
+        manager = self._manager or next(iter(self._alive.values()), None)
+        return ClusterSeen(str(manager), failed_s, tuple(self._alive)) if manager else None
+
+    async def aclose(self) -> None:
+        """Cancel the watch's background read, if one was started, and wait until it has ended."""
+        if self._reading is not None:
+            await cancel_and_wait(self._reading)
+
+    async def _read(self) -> None:
+        """Learn the cluster's manager from the newest stored settings. A failed read keeps what was known."""
+        with suppress(ThreefoldError):
+            name = max(filter(DocumentName.parse, await self._documents.names()), default=None)
+            self._manager = recorded_manager(from_document(name, await self._documents.read(name))) if name else None
+            self._is_known = True
 
 
 async def _cluster_for(cluster: ClusterWatch, verdict: Diagnosis) -> ClusterSeen | None:

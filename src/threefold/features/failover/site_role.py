@@ -9,8 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from threefold.features.failover.agent_deps import AgentDeps, OnceLog
-from threefold.features.failover.journal_view import JournalView
+from threefold.features.failover.agent_deps import AgentDeps, JournalView, OnceLog
 from threefold.features.failover.switching import switch as procedure
 from threefold.features.failover.switching.copy_id import is_promoted_copy, require_current
 from threefold.features.failover.switching.steps import Active, StepKind, Switch

@@ -1,22 +1,30 @@
-"""Reads the state that an operator's switch is checked against, for `threefold failover` and the console."""
+"""Reads the state that an operator's switch is checked against, for `threefold failover` and the console.
+
+That includes whether the leader still reports, or has been lost since its last beacon.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
 from threefold.features.drill.reports.schedule import day_of
 from threefold.features.drill.reports.stored import StoredReports
 from threefold.features.failover.agent_beacon import wait_for_agent
-from threefold.features.failover.leader_silence import last_beacon, proven_beacon
 from threefold.features.failover.switching.copy_id import is_promoted_copy
-from threefold.features.failover.switching.expected_time import Expected, expected_time
 from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.features.failover.switching.steps import Active
-from threefold.features.failover.switching.switch_request import SwitchRequest, check_site, describe
+from threefold.features.failover.switching.switch_request import (
+    Expected,
+    SwitchRequest,
+    check_site,
+    describe,
+    expected_time,
+)
 from threefold.features.standby.settings import choose_action
 from threefold.features.standby.warm_standby import inspect_folder
 from threefold.health.requirements.nodes import managed_nodes
@@ -24,6 +32,9 @@ from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.words import duration
 from threefold.postgres.hosts import has_several
 from threefold.protect.leader.site_paths import data_dir_of
+from threefold.protect.reports.idle_leader import awake_leader
+from threefold.protect.reports.leader_beacon import PERIOD_S, SILENCE_S, LeaderStatus, find_leader, sequence
+from threefold.protect.reports.wake_up import may_wake, next_beacon, wake_by_stores
 from threefold.recover.folder.writing import disk_errors
 from threefold.settings.components import Components, conninfo_of, site_of
 from threefold.settings.sections.sections import Settings
@@ -32,6 +43,66 @@ from threefold.storage.quorum.period_keys import PERIODS
 from threefold.storage.quorum.upgrade_notice import read_notice
 
 _DRILL_TIMEOUT_S: Final = 3.0
+
+
+async def last_beacon(parts: Components) -> tuple[LeaderStatus | None, bool]:
+    """Return the leader's beacon, and whether it is so old that the leader counts as silent.
+
+    A recent beacon is returned without a wait, although its writer may be gone. `proven_beacon` checks that.
+    """
+    leader = await awake_leader(parts)
+    if leader is None or _age_s(parts, leader) < SILENCE_S:
+        return leader, False
+    later = await _wait_for_beacon(parts, leader)
+    return later or leader, later is None
+
+
+async def proven_beacon(
+    parts: Components, last: LeaderStatus | None, *, silent: bool
+) -> tuple[LeaderStatus | None, bool]:
+    """Check the result of `last_beacon`, and return the newest beacon and whether the leader is silent.
+
+    A leader that says it streams has to write a later beacon. Raises Unavailable if the stores do not answer, because
+    that shows neither silence nor that there is no leader.
+    """
+    last = last or await _read_beacon(parts, None)
+    if last is None or not (last.state == "streaming" or last.waits_for_line):
+        return last, silent
+    if silent:
+        later = None
+    elif may_wake(last, parts.clock):
+        later = await wake_by_stores(parts.stores, parts.keyring, parts.clock, last)
+    else:
+        later = await _wait_for_beacon(parts, last)
+    if later is None or later == last:
+        later = await _read_beacon(parts, last) or last
+    return later, sequence(later) == sequence(last)
+
+
+async def _read_beacon(parts: Components, last: LeaderStatus | None) -> LeaderStatus | None:
+    """Return the leader's beacon, or None if there is none. Raises Unavailable without a copy as new as ``last``."""
+    leader, certain = await find_leader(parts.stores, parts.keyring)
+    if not certain or (last is not None and (leader is None or sequence(leader) < sequence(last))):
+        raise Unavailable(
+            "the stores do not answer in time to show whether the active site works",
+            hint="try again; if that site is lost: threefold failover --yes",
+        )
+    return leader
+
+
+async def _wait_for_beacon(parts: Components, last: LeaderStatus) -> LeaderStatus | None:
+    """Wait for a later beacon until ``last`` is `SILENCE_S` old, and return it, or None.
+
+    The clocks of the two machines may differ, so the wait is always longer than the leader's period, and never longer
+    than `SILENCE_S`.
+    """
+    within_s = min(max(SILENCE_S - _age_s(parts, last), 1.25 * PERIOD_S), SILENCE_S)
+    return await next_beacon(parts.stores, parts.keyring, parts.clock, last, within_s)
+
+
+def _age_s(parts: Components, leader: LeaderStatus) -> float:
+    """Return the age of a beacon in seconds, by this machine's clock."""
+    return (parts.clock.now() - datetime.fromisoformat(leader.at)).total_seconds()
 
 
 async def read_request(

@@ -23,10 +23,9 @@ from typing import Any, Final, NamedTuple
 
 from threefold.features.managed_database import state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.identity import identify
 from threefold.features.managed_database.rows.changes import has_commit
 from threefold.features.managed_database.session import Session
-from threefold.features.managed_database.state import CopyState, SourceRecord
+from threefold.features.managed_database.state import CopyState, SourceRecord, identify
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
 

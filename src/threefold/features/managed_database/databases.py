@@ -13,9 +13,8 @@ import psycopg
 
 from threefold.features.managed_database import state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.identity import identify
 from threefold.features.managed_database.session import Session, is_transient, message_of, on_copy
-from threefold.features.managed_database.state import CopyState
+from threefold.features.managed_database.state import CopyState, identify
 from threefold.features.managed_database.subscription import Subscription, drop_slot, refuse_if_synchronous
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable

@@ -8,13 +8,12 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.features.managed_database import catalog, standbys, state
+from threefold.features.managed_database import catalog, state, subscription
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.databases import CopyDatabases
-from threefold.features.managed_database.identity import SourceIdentity, identify
 from threefold.features.managed_database.publication import Publication
 from threefold.features.managed_database.session import APPLICATION, Session, message_of, on_copy, on_source
-from threefold.features.managed_database.state import CopyState, TrackedTable
+from threefold.features.managed_database.state import CopyState, SourceIdentity, TrackedTable, identify
 from threefold.features.managed_database.subscription import Subscription, slot_status
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -130,7 +129,7 @@ async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -
     status = await Subscription(copy, config, found.slot, databases.clock).status()
     facts.streaming = status is not None and status.streaming and status.waits
     facts.state = await state.read(copy)  # an interruption is recorded before the worker starts
-    facts.waits_for_stores = await standbys.is_required(copy, APPLICATION_NAME)
+    facts.waits_for_stores = await subscription.is_required_standby(copy, APPLICATION_NAME)
     facts.tables = [each for each in await state.tables(copy) if each.copied]
     facts.error, facts.copy_answered = "the source did not answer in time", True
 
@@ -155,7 +154,7 @@ async def read_source(facts: CopyFacts, source: Session, config: SourceConfig, c
         facts.synchronous = (
             slot.sync_state in {"sync", "quorum"}
             and slot.application_name == config.standby_name
-            and await standbys.is_required(source, config.standby_name)
+            and await subscription.is_required_standby(source, config.standby_name)
             and await source.value(_WAITS)
         )
     facts.schema_current = facts.state.fingerprint == await catalog.fingerprint(source, config)

@@ -1,4 +1,8 @@
-"""SQL sessions on the source and on the copy. Both format values alike, so that their text can be compared."""
+"""SQL sessions on the source and on the copy. Both format values alike, so that their text can be compared.
+
+A read on the source is cancelled when a migration waits for its locks (`yielding`): the application's queries would
+queue behind it.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +68,9 @@ _POOL_PROBES: Final = 5
 logging.getLogger("psycopg").addFilter(  # noqa: TID251
     lambda record: not str(record.msg).startswith("query cancellation interrupted")
 )
+
+
+_POLL_S: Final = 0.3  # less than deadlock_timeout, after which PostgreSQL could abort the migration
 
 
 class Session(psycopg.AsyncConnection[Any]):
@@ -233,3 +240,32 @@ def is_transient(error: psycopg.Error) -> bool:
 def message_of(error: BaseException) -> str:
     """Return the first line of an error for the user. One without a text, such as a timeout, gets a general one."""
     return first_line(error) if str(error) else "no answer in time"
+
+
+@asynccontextmanager
+async def yielding(source: Session, reader: str) -> AsyncIterator[None]:
+    """While the block runs, cancel a reader's query on the source as soon as another session waits for its locks.
+
+    ``reader`` is a condition on pg_stat_activity that selects the reader. ``source`` is another session, which is idle
+    during the block.
+    """
+    cancel = (
+        f"SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE {reader} AND usename = current_user "
+        "AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks WHERE NOT granted)"
+    )
+    done = asyncio.Event()
+
+    async def watch() -> None:
+        """Every `_POLL_S` until the block ends, cancel the reader's query if it blocks another session."""
+        while not done.is_set():
+            try:
+                await asyncio.wait_for(done.wait(), _POLL_S)
+            except TimeoutError:
+                await source.rows(cancel)
+
+    task = asyncio.create_task(watch())
+    try:
+        yield
+    finally:
+        done.set()
+        await task

@@ -1,6 +1,8 @@
 """The state of a copy. It is kept in the copy's database, so it commits with the data and is recovered with it.
 
 A promoted database has only a comment instead: the application's roles could neither dump nor restore these tables.
+
+The state identifies the database that answers at the source's address. Its name, publication and slot do not suffice.
 """
 
 from __future__ import annotations
@@ -12,10 +14,12 @@ from typing import Any, Final
 
 from psycopg.errors import Diagnostic
 
-from threefold.features.managed_database.identity import SourceIdentity
 from threefold.features.managed_database.session import Session
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.sql_text import identifier, literal
+
+OTHER_SYSTEM: Final = "the source is another database than the one that was copied"
+OTHER_SYSTEM_HINT: Final = "check dsn in [source]; `threefold source init --again` replaces the copy"
 
 # The reasons for which a table is pending: its rows may differ from those of the source.
 NOT_LOADED: Final = "not loaded"
@@ -49,6 +53,35 @@ _PROMOTED: Final = re.compile(r"promoted by threefold source \(slot (\w+), compl
 # The roles that may read every table of the application, as pg_dump requires.
 _READERS: Final = """SELECT r.oid::regrole::text FROM pg_roles r WHERE NOT rolsuper AND rolname !~ '^pg_' AND (
   SELECT bool_and(has_table_privilege(r.oid, local_oid, 'SELECT')) FROM threefold_source.tables)"""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceIdentity:
+    """What tells one source database from another, and one start of its server from the next."""
+
+    system: str  # the system identifier; "" if the provider hides it
+    database: int  # the OID
+    major: int
+    started: str  # of the postmaster: it changes with each restart, restore and fail-over
+
+    def continues(self, earlier: SourceIdentity) -> bool:
+        """Decide whether this is the same database as ``earlier``, even if it was restored or upgraded since.
+
+        The database's OID must match. So must the system identifier, unless the provider hides it, or the major version
+        is newer, because pg_upgrade changes it.
+        """
+        same_system = self.system == earlier.system or not (self.system and earlier.system)
+        return self.database == earlier.database and (same_system or self.major > earlier.major)
+
+
+async def identify(source: Session) -> SourceIdentity:
+    """Ask the source for its identity: its system identifier, database OID, major version and start time."""
+    database, started, may_read = await source.row(
+        "SELECT oid, extract(epoch FROM pg_postmaster_start_time())::text, "
+        "has_function_privilege('pg_control_system()', 'EXECUTE') FROM pg_database WHERE datname = current_database()"
+    )
+    system = await source.value("SELECT (pg_control_system()).system_identifier::text") if may_read else ""
+    return SourceIdentity(system, database, source.info.server_version // 10000, started)
 
 
 @dataclass(frozen=True, slots=True)

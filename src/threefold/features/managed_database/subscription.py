@@ -1,7 +1,7 @@
 """The copy's subscription and its slot on the source.
 
 The source may learn a position only when two stores have every change before it. A worker that connects through the
-relay commits without waiting, and the relay delays its confirmations (`relay/forwarding.py`).
+relay commits without waiting, and the relay delays its confirmations (`relay/server.py`).
 
 A worker that connects directly has ``synchronous_commit = on``: it waits in each commit, and sends no feedback while it
 waits. But a worker that ends during that wait leaves its transaction committed locally, and the next worker would
@@ -17,13 +17,14 @@ it exits. `stream.py` therefore ends a worker that has waited for several second
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.managed_database import standbys, state
+from threefold.features.managed_database import state
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.relay.server import HOST_PREFIX, Relay
 from threefold.features.managed_database.session import Session, on_source
@@ -32,6 +33,12 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import identifier, literal
 from threefold.postgres.conninfo import checked_conninfo
+from threefold.protect.primary.commit_rules import listed_standbys, our_ack_is_required
+
+# Senders that start or take a backup confirm nothing. Without pg_monitor, the state is NULL.
+_QUERY: Final = """
+SELECT current_setting('synchronous_standby_names'), ARRAY(SELECT lower(application_name) FROM pg_stat_replication
+  WHERE coalesce(state, '') NOT IN ('startup', 'backup'))"""
 
 _POLL_S: Final = 0.05
 _MAX_POLL_S: Final = 1.0
@@ -40,6 +47,21 @@ _START_TIMEOUT_S: Final = 20.0
 _CATCH_UP_TIMEOUT_S: Final = 30.0
 _TEMPORARY: Final = "base/pgsql_tmp"
 _HERE: Final = "subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
+
+
+async def is_required_standby(session: Session, name: str) -> bool:
+    """Check whether no commit of this server can return without the confirmation of the standby ``name``.
+
+    PostgreSQL counts senders, not names: a second sender with any listed name confirms in the place of ``name``.
+    """
+    names, senders = await session.row(_QUERY)
+    connected = Counter(senders)
+    return our_ack_is_required(names, name) and all(connected[each] <= 1 for each in listed_standbys(names))
+
+
+async def is_listed_standby(session: Session, name: str) -> bool:
+    """Check whether the server's synchronous_standby_names lists this standby, so that commits may wait for it."""
+    return name in listed_standbys(await session.value("SHOW synchronous_standby_names"))
 
 
 class Subscription:
@@ -227,7 +249,7 @@ async def refuse_if_synchronous(source: Session, config: SourceConfig) -> None:
 
     Without the slot, commits would wait forever; and the creation of a new slot waits for those commits.
     """
-    if await standbys.is_listed(source, config.standby_name):
+    if await is_listed_standby(source, config.standby_name):
         raise Refused(
             "the source's commits wait for the copy, so its slot cannot be replaced or removed",
             hint=f"first remove {config.standby_name} from synchronous_standby_names of the source",

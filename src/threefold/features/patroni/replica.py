@@ -15,8 +15,8 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import dict_row
 
-from threefold.features.patroni.decision import ReplicaState
 from threefold.features.patroni.segments import Segments
+from threefold.features.patroni.source import ReplicaState
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.postgres import maintenance

@@ -3,30 +3,83 @@
 The replica first gets the log as it is. If the old primary is gone, one fence then suffices, and a large lag does not
 stop a primary that still runs. Success depends only on the position and history that the replica has replayed when it
 asks for the fence, never on what was written.
+
+Requests whose answer is unknown are repeated, and their time is limited (`RetryingSource`).
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final, Literal, TypeVar
 
-from threefold.features.patroni.decision import OTHER_NODE_HINT, ReplicaState, check_system, first_missing, shared_until
 from threefold.features.patroni.replica import LocalReplica
-from threefold.features.patroni.retrying_source import RetryingSource
-from threefold.features.patroni.source import MAX_READ_BYTES, FenceRequest, LogSource, LogView
+from threefold.features.patroni.source import (
+    MAX_READ_BYTES,
+    OTHER_NODE_HINT,
+    FenceRequest,
+    LogSource,
+    LogView,
+    ReplicaState,
+    check_system,
+    first_missing,
+    shared_until,
+)
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.chosen_end import chosen_ends
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.timeline import timeline_at
+
+T = TypeVar("T")
+_RETRY_PAUSE_S: Final = 0.3
 
 STALL_S: Final = 40.0  # by default, a query may delay the replay for 30 s
 _REWRITE_S: Final = 2.0
 _POLL_S: Final = 0.03
 _MAX_FENCES: Final = 10
 _PROMOTED: Final = "postgresql.auto.conf.promoted"  # as in recover/conf_files/overrides.py, which is slow to import
+
+
+class RetryingSource:
+    """A `LogSource` that repeats each request to another source while that raises Unavailable.
+
+    After ``timeout_s``, a call raises Unavailable with the last reason.
+    """
+
+    def __init__(self, source: LogSource, clock: Clock, timeout_s: float) -> None:
+        """Wrap ``source``, so that each request is retried for up to ``timeout_s`` seconds."""
+        self._source = source
+        self._clock = clock
+        self._timeout_s = timeout_s
+
+    async def view(self) -> LogView | None:
+        """Return the extent of the log, or None if there is no log, retrying until the timeout."""
+        return await self._retry(self._source.view)
+
+    async def fence(self, request: FenceRequest) -> LogView:
+        """Fence the log for a replica and return the log after the fence, retrying until the timeout."""
+        return await self._retry(lambda: self._source.fence(request))
+
+    async def read(self, line: int, start: Lsn, end: Lsn) -> bytes:
+        """Return the WAL [start, end) of the log, retrying until the timeout."""
+        return await self._retry(lambda: self._source.read(line, start, end))
+
+    async def _retry(self, ask: Callable[[], Awaitable[T]]) -> T:
+        """Call ``ask`` until it does not raise Unavailable, and raise its last error after the timeout."""
+        last = Unavailable(f"no answer within {self._timeout_s:g} s")
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                while True:
+                    try:
+                        return await ask()
+                    except Unavailable as error:
+                        last = error
+                    await self._clock.sleep(_RETRY_PAUSE_S * (0.5 + self._clock.random()))
+        except TimeoutError:
+            raise last from None
 
 
 @dataclass(frozen=True, slots=True)

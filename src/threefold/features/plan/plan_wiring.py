@@ -9,13 +9,11 @@ from functools import partial
 from threefold.features.calls.calls_wiring import call_switch_of
 from threefold.features.crm_plugin import installed_crm
 from threefold.features.plan.crm_source import CrmSource
-from threefold.features.plan.link import StoredLink
-from threefold.features.plan.measuring import Measuring
 from threefold.features.plan.overview import Measured
 from threefold.features.plan.service import PlanService
-from threefold.features.plan.site import PlanSite, SiteDeps
+from threefold.features.plan.site import Measuring, PlanSite, SiteDeps
 from threefold.features.plan.site_watch import SiteWatch
-from threefold.features.plan.stored_plan import StoredPlan
+from threefold.features.plan.stored_plan import StoredLink, StoredPlan
 from threefold.health.status.collector import read_protection
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.report import Report

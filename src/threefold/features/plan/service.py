@@ -2,22 +2,39 @@
 
 Requests to the stores cost money, so the loops read them rarely. They read them often for five minutes after a sign of
 a failure: the CRM's database has gone or come, the agent doubts the active site, or a switch has a new step.
+
+`CallMover` carries out the CRM's requests to move calls, and the automatic switches. call_rules.py decides.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
+from contextlib import suppress
 from typing import Final
 
-from threefold.features.plan.call_mover import CallMover
-from threefold.features.plan.metrics import samples_of
+from threefold.features.plan import call_rules
+from threefold.features.plan.call_rules import CallOrder
+from threefold.features.plan.failures import SiteFacts
 from threefold.features.plan.mirror import Mirror
+from threefold.features.plan.overview import Overview
 from threefold.features.plan.site import PlanSite
 from threefold.features.plan.site_watch import SiteWatch
+from threefold.features.plan.timeline import Entry
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.metrics import Sample
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.storage.quorum.membership import StoreReplacedError
+
+VERSION = Metric("threefold_plan_version", "The last approved version of the plan in the stores; 0 if there is none.")
+CONFIRMED = Metric(
+    "threefold_plan_confirmed_timestamp_seconds", "When the stores last had the same plan as the CRM's database."
+)
+OPEN_INCIDENTS = Metric("threefold_plan_open_incidents", "The number of open incidents.")
+WAITING = Metric("threefold_plan_entries_waiting", "Entries of timelines that wait to be filed in the CRM.")
+
+_CLAIM_TIMEOUT_S: Final = 3.0
+_CLAIM_VALID_S: Final = 30.0  # then the process that has the claim is taken as dead
+_REAPPLY_INTERVAL_S: Final = 10.0
 
 _TICK_S: Final = 0.25
 _ALERT_FOR_S: Final = 300.0
@@ -33,6 +50,60 @@ _LIST_INTERVAL_S: Final = 300.0
 _LIST_INCIDENT_INTERVAL_S: Final = 10.0
 _LIST_ALERT_INTERVAL_S: Final = 3.0
 _PRUNE_INTERVAL_S: Final = 3600.0
+
+
+def samples_of(overview: Overview, waiting: int | None) -> list[Sample]:
+    return [
+        VERSION.of(overview.approved.plan["version"] if overview.approved else 0),
+        CONFIRMED.of(overview.confirmed_at.timestamp() if overview.confirmed_at else None),
+        OPEN_INCIDENTS.of(sum(each.is_open for each in overview.incidents)),
+        WAITING.of(waiting),
+    ]
+
+
+class CallMover:
+    def __init__(self, site: PlanSite) -> None:
+        self._site = site
+        self._clock = site.deps.clock
+        self._process = self._clock.new_id()
+        self._claimed_by_others: dict[str, float] = {}
+        self._reapplied_at = float("-inf")
+
+    async def step(self, facts: SiteFacts | None) -> None:
+        """Sends no request to a store unless something is due. Raises Unavailable."""
+        site, calls = self._site, self._site.deps.calls
+        if not site.loaded:
+            return
+        if self._due(facts) is not None:
+            await site.load_calls()  # a person or another process may have switched since the last listing
+            due = self._due(facts)
+            if isinstance(due, Entry):
+                await site.add([due])
+            elif due is not None and calls is not None and await self._claim(due.request_id):
+                await site.move_calls(due, calls)
+        if calls is not None and self._clock.monotonic() - self._reapplied_at >= _REAPPLY_INTERVAL_S:
+            self._reapplied_at = self._clock.monotonic()
+            if await calls.reapply() is not None:
+                await site.load_calls()
+        await site.record_calls()
+
+    def _due(self, facts: SiteFacts | None) -> CallOrder | Entry | None:
+        site, calls, now = self._site, self._site.deps.calls, self._clock.now()
+        incidents = site.incidents()
+        due = next(call_rules.requested(incidents, site.call_log if calls else None, site.ids, now), None)
+        if due is None and calls is not None and calls.automatic and facts is not None:
+            return call_rules.automatic(facts, incidents, site.call_log, site.ids, now)
+        return due
+
+    async def _claim(self, request_id: str) -> bool:
+        """Whether this process carries the request out. Calls also move if the claim cannot be saved."""
+        if request_id in self._claimed_by_others:
+            return self._clock.monotonic() - self._claimed_by_others[request_id] > _CLAIM_VALID_S
+        with suppress(TimeoutError, ThreefoldError):
+            async with asyncio.timeout(_CLAIM_TIMEOUT_S):
+                if not await self._site.entries.claim(self._site.ids.of("claim", request_id), self._process):
+                    self._claimed_by_others[request_id] = self._clock.monotonic()
+        return request_id not in self._claimed_by_others
 
 
 class PlanService:

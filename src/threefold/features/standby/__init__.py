@@ -8,15 +8,15 @@ The package `failover` decides about it: `failover/agent.py` and `failover/site_
    small files of its folder.
 2. `server.py` runs PostgreSQL. It builds its connection strings with `upstream.py`, asks for the position with
    `position.py`, and notices a stopped replay with `replay.py`.
-3. `log_feeder.py` copies the log from the stores when streaming does not deliver it, and `feed.py` compares and writes
+3. `feed.py` copies the log from the stores when streaming does not deliver it, and `feed.py` compares and writes
    the segment files.
 4. `promotion.py` replays the log to its end, and makes the standby the primary.
 5. `tablespaces.py` keeps the tablespaces in the standby's own folders.
-6. `rejoin.py` decides whether a former primary can become a standby without a rebuild.
+6. `warm_standby.py` decides whether a former primary can become a standby without a rebuild.
 
 `settings_follower.py` adopts the primary's newer settings, and `differences.py` lists what still differs.
 `machine_fit.py` compares the two machines, and rebuilds indexes at the promotion if they sort differently.
-`sequences.py` repairs the sequences that the replay has left wrong.
+`machine_fit.py` repairs the sequences that the replay has left wrong.
 
 `files_copy.py` keeps the standby's copy of the application's files, in the place that `files_place.py` describes, and
 removes surplus files with `files/restoring/sweep.py`. In a switch, `failover/switching/site_files.py` completes these

@@ -4,22 +4,29 @@ A standby replays the primary's indexes byte for byte, and cannot rebuild them. 
 order while there is time to remove it, and a promotion rebuilds the indexes before it admits clients.
 
 The folder's marker keeps the result, as a `MachineComparison`.
+
+The promotion also repairs the sequences that the replay has left wrong. unlogged_sequences.py and copied_sequences.py
+in postgres/server explain the two faults of PostgreSQL's replay.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from threefold.features.standby import sequences
 from threefold.features.standby.folder import editing_standby
 from threefold.features.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.postgres.conninfo import database_name
+from threefold.postgres.server import copied_sequences, unlogged_sequences
+from threefold.postgres.server.process import Server
+from threefold.postgres.sql import read_only_session
 from threefold.protect.snapshot.database_needs import DATABASES, listed_needs
 from threefold.recover.folder.marker import MachineComparison, read_marker
 from threefold.recover.folder.reservation import is_reserved
@@ -35,10 +42,56 @@ from threefold.recover.replay.private_replay import privately
 from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord, from_json, to_json
 
+_SEQUENCE_FILES: Final = "SELECT relfilenode FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'"
+_SEQUENCES_TIMEOUT_S: Final = 3.0
+
 # The checkpoints of the rebuild must not remove WAL that the log needs next: the DRaaS server has no slot yet.
 _KEEP_WAL: Final = {"wal_keep_size": "1000000GB"}
 OPEN_ANYWAY: Final = "threefold-open-anyway"  # a file in the data folder, which the administrator creates
 REBUILDS: Final = "queries on the standby can miss rows, and a switch takes longer, because it rebuilds indexes"
+
+
+async def sequences_need_repair(runner: StandbyRunner) -> bool:
+    """Decide whether a promotion of the running standby may now leave a sequence wrong.
+
+    A new file has no content until the next restartpoint, so the catalog has to say whether it is a sequence. Raises
+    ThreefoldError or OSError if the answer is unknown.
+    """
+    unwritten = await asyncio.to_thread(_unwritten_files, runner.data_dir)
+    if unwritten is None:
+        return True
+    for oid, name in await runner.queries.rows("SELECT oid, datname FROM pg_database") if unwritten else ():
+        if oid in unwritten:
+            async with read_only_session(runner.conninfo, dbname=name, timeout_s=_SEQUENCES_TIMEOUT_S) as link:
+                if any(row["relfilenode"] in unwritten[oid] for row in await link.rows(_SEQUENCE_FILES)):
+                    return True
+    return False
+
+
+async def repair_sequences(server: Server) -> list[str]:
+    """Repair the sequences of a promoted standby that is stopped, and return a message for each failure."""
+    with disk_errors(server.data_dir):
+        await asyncio.to_thread(unlogged_sequences.repair, server.data_dir)
+        return await copied_sequences.advance(server, _replay_start(server.data_dir))
+
+
+def _unwritten_files(data_dir: Path) -> dict[int, set[int]] | None:
+    """List by database the files that may be new sequences. Return None if the files show that a repair is needed."""
+    if unlogged_sequences.any_unwritten(data_dir):
+        return None
+    since, unwritten = _replay_start(data_dir), defaultdict[int, set[int]](set)
+    for page in copied_sequences.single_pages(data_dir):
+        if page.may_be_behind(since):
+            return None
+        if page.is_unwritten:
+            unwritten[page.database].add(page.file_number)
+    return unwritten
+
+
+def _replay_start(data_dir: Path) -> Lsn:
+    """Read where the standby began to replay. The marker has that for a former primary that was not rebuilt."""
+    demoted_at = read_marker(data_dir).replay_start
+    return copied_sequences.replay_start(data_dir) if demoted_at is None else demoted_at
 
 
 def first_needs(*records: ServerRecord | None) -> MachineComparison:
@@ -144,7 +197,7 @@ class MachineFit:
         """Decide whether the promotion has to check the indexes or repair sequences. True also if that is unknown."""
         try:
             await self.assess(runner)
-            if await sequences.need_repair(runner):
+            if await sequences_need_repair(runner):
                 return True
         except (ThreefoldError, OSError):
             return True
@@ -177,7 +230,7 @@ class MachineFit:
                 await runner.launch(write=False)
                 if (self._data_dir / "standby.signal").exists():
                     await server.promote(timeout=math.inf)
-            failures = await sequences.repair(server)
+            failures = await repair_sequences(server)
             try:
                 await indexes.run(server)
             except NotOpened as error:

@@ -12,8 +12,7 @@ from typing import Final
 
 from threefold.features.standby.copy import CopyDeps
 from threefold.features.standby.differences import differences
-from threefold.features.standby.feed import put_histories, taken_timelines
-from threefold.features.standby.log_feeder import LogFeeder, pg_wal_of
+from threefold.features.standby.feed import LogFeeder, pg_wal_of, put_histories, taken_timelines
 from threefold.features.standby.machine_fit import REBUILDS
 from threefold.features.standby.position import StandbyPosition
 from threefold.features.standby.server import POLL_S, StandbyRunner

@@ -10,6 +10,8 @@ harmless (settings.py). Below the log's end it must not differ from the log. If 
 `feed` raises `ForeignCopy`, and the next `prepare` rebuilds it.
 
 This process may be killed at any moment: PostgreSQL keeps running, and `prepare` and `start` continue with it.
+
+A former primary becomes a standby without a rebuild only if the log has all of its WAL (`why_rebuild_needed`).
 """
 
 from __future__ import annotations
@@ -20,21 +22,65 @@ from pathlib import Path
 
 from threefold.features.standby.copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.features.standby.differences import keeping_notes, own_settings
+from threefold.features.standby.feed import LogFeeder, PgWal
 from threefold.features.standby.folder import editing_standby
-from threefold.features.standby.log_feeder import LogFeeder
 from threefold.features.standby.promotion import Promotion
-from threefold.features.standby.rejoin import why_rebuild_needed
 from threefold.features.standby.server import StandbyPlace, StandbyRunner
-from threefold.features.standby.settings import FolderAction, FolderState, choose_action, standby_overrides
+from threefold.features.standby.settings import (
+    FolderAction,
+    FolderState,
+    choose_action,
+    first_difference,
+    standby_overrides,
+)
 from threefold.features.standby.settings_follower import NewerSettings, SettingsFollower
 from threefold.features.standby.tablespaces import own_folder, remove_links
 from threefold.kernel.errors import Refused
-from threefold.postgres.binaries import major_of
-from threefold.postgres.server.control import read_control
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.binaries import Account, major_of
+from threefold.postgres.server.control import Control, read_control
 from threefold.postgres.server.process import Server
+from threefold.postgres.wal.layout import records, segment_no, segment_start
+from threefold.postgres.wal.timeline import fork_point, parse_history
 from threefold.recover.folder.marker import MARKER_DRAFT, MachineComparison, read_marker
 from threefold.recover.folder.writing import disk_errors, write_durably
+from threefold.recover.plan.log import OpenLog
 from threefold.recover.server_settings.configure import write_files
+
+_RECORD_BYTES = 64 * 1024  # a checkpoint record has about 120 bytes
+
+
+async def why_rebuild_needed(control: Control, log: OpenLog, pg_wal: Path, owner: Account) -> str:
+    """Return the reason why a former primary has to be rebuilt to become a standby, or "" if it can follow as it is.
+
+    It needs no rebuild if the log has all of its WAL. After a clean shutdown, the last record of a primary is that of
+    the shutdown checkpoint. It can follow a new primary that forked off there or later. A new primary that forked off
+    earlier lacks some of its WAL.
+    """
+    if not control.shut_down:
+        return f"it was not shut down cleanly: the state in its control file is {control.state!r}"
+    extent = log.extent
+    if control.system_identifier != extent.system_identifier:
+        return "it belongs to another database system"
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    files = PgWal(pg_wal, control.segment_size, parse_history(control.timeline, None), owner)
+    start = segment_start(segment_no(control.checkpoint, control.segment_size), control.segment_size)
+    data = await asyncio.to_thread(files.read, start, Lsn(control.checkpoint + _RECORD_BYTES))
+    last = next(records(data, start=start, at=control.checkpoint, segment_size=control.segment_size), None)
+    if last is None:
+        return f"the record of its last checkpoint, {control.checkpoint}, is not in its pg_wal"
+    log_end = extent.end if control.timeline == extent.timeline else fork_point(history, control.timeline)
+    if log_end is None:
+        return f"its timeline {control.timeline} is not in the history of the log"
+    if last.end > log_end:
+        return f"it ends at {last.end}, but the log has timeline {control.timeline} only up to {log_end}"
+    begin = max(start, extent.start)
+    if begin < last.end:
+        logged = b"".join([part async for _, _, part in log.read(begin, last.end)])
+        at = first_difference(files.comparable(begin, logged), data[begin - start : last.end - start])
+        if at is not None:
+            return f"it differs from the log at {Lsn(begin + at)}"
+    return ""
 
 
 class Standby:

@@ -9,10 +9,10 @@ values from a temporary server, the past copy, into files (images.py). write/tra
 in the live database, in which write/apply.py applies the rule.
 
 These modules serve all steps. session.py connects to the live database and to the past copy, if necessary with a login
-that a person supplies (role_login.py). live_view.py asks the live server, and catalog.py reads its tables into the
-descriptions of tables.py, which order.py sorts by foreign keys. rules.py lets an application add its own rules.
-names.py, keys.py and moments.py read what a user has typed. results.py defines the requests and reports, summary.py and
-command.py put them into words, and audit_trail.py tells which transactions were taken back.
+that a person supplies (session.py). live_view.py asks the live server, and catalog.py reads its tables into the
+descriptions of tables.py, which tables.py sorts by foreign keys. rules.py lets an application add its own rules.
+names.py, keys.py and names.py read what a user has typed. results.py defines the requests and reports, summary.py and
+summary.py put them into words, and audit_trail.py tells which transactions were taken back.
 
 `web` serves the same questions as pages and as an API. `alerts` watches the log for mass changes, and `losses` counts
 the commits that a new primary lacks.

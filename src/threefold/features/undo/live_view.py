@@ -9,8 +9,8 @@ from itertools import chain
 from typing import Final
 
 from threefold.features.undo.catalog import files_of
+from threefold.features.undo.log.file_names import changed_rows
 from threefold.features.undo.log.scanner import LoggedTransaction
-from threefold.features.undo.log.table_counts import changed_rows
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
 from threefold.features.undo.past.copy import Login
 from threefold.features.undo.past.provider import Past, Stored

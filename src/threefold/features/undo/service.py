@@ -18,13 +18,11 @@ from threefold.features.undo.live_view import LiveView
 from threefold.features.undo.log.changes import list_changes
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import DELETED, INSERTED
-from threefold.features.undo.order import reachable
 from threefold.features.undo.past.copy import PastCopy
 from threefold.features.undo.past.history import MAX_VERSIONS, HistoryReader
 from threefold.features.undo.past.provider import Past, Stored
-from threefold.features.undo.past.record_images import RecordImages
 from threefold.features.undo.past.search import search, search_words
-from threefold.features.undo.past.transaction_images import TransactionImages
+from threefold.features.undo.past.transaction_images import RecordImages, TransactionImages
 from threefold.features.undo.results import (
     AuditEntry,
     Author,
@@ -36,10 +34,9 @@ from threefold.features.undo.results import (
     UndoRequest,
     WriteReport,
 )
-from threefold.features.undo.role_login import NeedsLogin, RoleLogin
 from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import LiveDatabase, Session
-from threefold.features.undo.tables import Catalog, Table, slow_search_notes
+from threefold.features.undo.session import LiveDatabase, NeedsLogin, RoleLogin, Session
+from threefold.features.undo.tables import Catalog, Table, reachable, slow_search_notes
 from threefold.features.undo.write.gone_files import GoneFiles
 from threefold.features.undo.write.preparation import Scope
 from threefold.features.undo.write.rights import check_rights

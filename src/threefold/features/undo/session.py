@@ -1,11 +1,18 @@
-"""SQL sessions with the live database and the past copy, which both write a value as the same text."""
+"""SQL sessions with the live database and the past copy, which both write a value as the same text.
+
+A request may need the login of another role, and the errors derived from `NeedsLogin` ask for one. Threefold's own role
+cannot read or write the application's tables, and never receives these privileges. A person supplies the login of a
+role that has them. Its password stays in memory, and outside of every connection string that is cached or kept.
+"""
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import psycopg
@@ -14,12 +21,14 @@ from psycopg.adapt import Loader
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import scalar_row
 
-from threefold.features.undo.role_login import AccessDenied, LoginRejected, PasswordRequired, RoleLogin
-from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.features.undo.results import LoggedChange
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.postgres_versions import require_known
 from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
+
+_NO_PASSWORD_FILE: Final = f"{os.devnull}/none"  # libpq reads ~/.pgpass also for an empty password
 
 # With these settings, every value has a text that gives the same value again.
 _EXACT_TEXT: Final = {
@@ -44,6 +53,79 @@ _OWN_LOGIN: Final = frozenset({"user", "password", "passfile"})
 _NOT_ADMITTED: Final = re.compile(r"pg_hba\.conf|permission denied for database")
 _BAD_LOGIN: Final = re.compile(r"authentication failed|role .* does not exist|is not permitted to log in")
 _PASSWORD_HINT: Final = "put the role's password into PGPASSWORD or ~/.pgpass, or type it on a terminal"  # noqa: S105
+
+
+@dataclass(frozen=True, slots=True)
+class RoleLogin:
+    """A role with its password. Without a password (None), libpq looks into PGPASSWORD and ~/.pgpass.
+
+    Raises BadInput for a text that libpq cannot send.
+    """
+
+    role: str
+    password: str | None = field(default=None, repr=False)
+
+    def __post_init__(self) -> None:
+        """Raise BadInput for an empty role, and for a role or password that is not UTF-8 or has a NUL."""
+        if not self.role:
+            raise BadInput("the role is required", hint="name the role with which the application logs in")
+        for name, text in (("role", self.role), ("password", self.password or "")):
+            if any(each == "\0" or "\ud800" <= each <= "\udfff" for each in text):
+                raise BadInput(f"invalid {name}: it is not UTF-8 text, or has a NUL character", hint="type it again")
+
+    def parameters(self) -> dict[str, str]:
+        """Return the libpq keywords that log in as this role.
+
+        With a typed password, libpq is kept from using one that this process could find by itself.
+        """
+        typed = {} if self.password is None else {"password": self.password, "passfile": _NO_PASSWORD_FILE}
+        return {"user": self.role, **typed}
+
+
+class NeedsLogin(ThreefoldError, kind="ThreefoldError"):
+    """The request has changed nothing, and can succeed with another role or password.
+
+    ``role`` is the role to propose, or empty if none is known. ``remedy`` says how to continue with the same role
+    instead. ``change`` is what the log tells about the transaction of an undo, which needs no privileges. The
+    subclasses only select the exit code and the kind.
+    """
+
+    def __init__(self, message: str, *, role: str = "", remedy: str = "", hint: str = "") -> None:
+        """Ask for another login. Without ``hint``, the hint is built from ``role`` and ``remedy``."""
+        super().__init__(message, hint=hint or _hint(role, remedy))
+        self.role = role
+        self.remedy = remedy
+        self.change: LoggedChange | None = None
+
+
+class LacksPrivileges(NeedsLogin, Refused, kind="Refused"):
+    """The check before the work has found that the role lacks privileges."""
+
+
+class AccessDenied(NeedsLogin, Unavailable, kind="Unavailable"):
+    """The server has denied a query, or the connection to a database."""
+
+
+class LoginRejected(NeedsLogin, BadInput, kind="BadInput"):
+    """The server has rejected the role or its password."""
+
+
+class PasswordRequired(LoginRejected, kind="BadInput"):
+    """The server asks for a password, and there is none."""
+
+
+def _hint(role: str, remedy: str) -> str:
+    """Compose the hint that tells the user to repeat the command with ``--role``, or to apply ``remedy``."""
+    option = f"`--role {_shell_word(role)}`" if role else "`--role` with the application's role"
+    return (
+        f"add {option} (the password comes from PGPASSWORD, ~/.pgpass or a prompt, and is not stored), "
+        "or name a role in [records] dsn"
+    ) + (f", or {remedy}" if remedy else "")
+
+
+def _shell_word(text: str) -> str:
+    """Quote a role's name for a shell command in a hint, if it needs that."""
+    return text if text.isidentifier() else shlex.quote(text)
 
 
 class _LenientText(Loader):

@@ -1,4 +1,7 @@
-"""Says in a few words which rows a write changes: "5 customers, 40 related rows". Pure."""
+"""An undo or a restore in words: which rows it changes, and its command line. Pure.
+
+A summary reads "5 customers, 40 related rows". The command prints the command line, and the console shows it.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +9,10 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from threefold.features.undo.order import reachable
-from threefold.features.undo.results import TableCounts, TableReport
-from threefold.features.undo.tables import Catalog, Table
+from threefold.features.undo.results import RestoreRequest, TableCounts, TableReport, UndoRequest
+from threefold.features.undo.tables import Catalog, Table, reachable
 from threefold.kernel.output.words import plural
+from threefold.kernel.parsing.time_text import iso
 
 _NAMED_TABLES: Final = 3
 _PLURAL_NOUN: Final = re.compile(r"[A-Za-z_]+[^\Wsui_]s")  # "customers" and "order_items", but not "status"
@@ -62,3 +65,24 @@ def _rows_of(table: Table, number: int, named: Sequence[Table]) -> str:
     if number > 1 and _PLURAL_NOUN.fullmatch(table.relation):
         return f"{number:,} {table.relation}"
     return f"{plural(number, 'row')} of {table.relation}"
+
+
+def command_words(request: UndoRequest | RestoreRequest) -> list[str]:
+    """Return the arguments of `threefold records` that select the same rows as ``request``."""
+    if isinstance(request, RestoreRequest):
+        arguments, moment = [request.table, *request.keys], ["--to", iso(request.to)]
+        if any(each.startswith("-") for each in arguments):
+            return ["restore", *moment, "--", *arguments]
+        return ["restore", *arguments, *moment]
+    words = ["undo", str(request.transaction), *(["--table", request.table] if request.table else [])]
+    return (
+        words
+        + [word for each in request.keys for word in ("--key", each)]
+        + ["--remove-created"] * request.remove_created
+    )
+
+
+def with_options(words: list[str], *options: str) -> list[str]:
+    """Add ``options`` to the arguments from `command_words`, before a "--" that would end the options."""
+    end = words.index("--") if words[0] == "restore" and "--" in words else len(words)
+    return [*words[:end], *options, *words[end:]]

@@ -1,10 +1,13 @@
-"""Describes tables: columns, keys, foreign keys and triggers. A partitioned table is one table. Pure."""
+"""Describes tables: columns, keys, triggers, and the foreign keys that order them. Pure.
+
+A partitioned table is one table.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from threefold.features.undo.names import choose_table
 from threefold.kernel.output.sql_text import identifier
@@ -15,6 +18,8 @@ _EXACT_CASTS: Final = INTEGERS | TEXTS | {"pg_catalog.bool"}
 _SHOWN_CHARACTERS: Final = 200
 _LARGE_TABLE_PAGES: Final = 1000
 _NAMED_KEYS: Final = 3
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,3 +284,25 @@ def same_columns(past: Table, live: Table) -> dict[str, Column]:
         return {name: past.columns[name] for name in live.columns if name in past.columns}
     by_number = {column.number: column for column in past.columns.values()}
     return {name: by_number[column.number] for name, column in live.columns.items() if column.number in by_number}
+
+
+def reachable(start: T, neighbours: Callable[[T], Iterable[T]]) -> frozenset[T]:
+    """Return ``start`` and everything that can be reached from it by following ``neighbours`` repeatedly."""
+    found, waiting = {start}, [start]
+    while waiting:
+        new = set(neighbours(waiting.pop())) - found
+        found |= new
+        waiting += new
+    return frozenset(found)
+
+
+def parents_first(tables: Sequence[T], parents: Callable[[T], Iterable[T]]) -> list[list[T]]:
+    """Sort tables into groups so that each group comes after the groups that it references.
+
+    The tables of a cycle form one group, and any other table is a group of its own. This works because the tables of
+    one cycle have the same ancestors, and a child outside of the cycle has more.
+    """
+    groups: dict[frozenset[T], list[T]] = {}
+    for table in tables:
+        groups.setdefault(reachable(table, parents), []).append(table)
+    return [groups[ancestors] for ancestors in sorted(groups, key=len)]

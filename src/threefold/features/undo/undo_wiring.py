@@ -12,10 +12,9 @@ from typing import Final
 from threefold.features.crm_plugin import INSTALL_HINT, installed_crm
 from threefold.features.undo.live_database import audit_trail, live_database
 from threefold.features.undo.past.provider import Past
-from threefold.features.undo.role_login import RoleLogin
 from threefold.features.undo.rules import ApplicationRules
 from threefold.features.undo.service import RecordsService
-from threefold.features.undo.session import Session
+from threefold.features.undo.session import RoleLogin, Session
 from threefold.features.undo.write.transaction import Timeouts
 from threefold.kernel.errors import Refused
 from threefold.protect.files.wiring.referenced_sets import live_sets

@@ -99,7 +99,7 @@ def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionSta
 
 async def _count(primary: PrimaryAddress, seen: StandingSeen, parts: Components) -> LossCount | None:
     """Count the commits that only this replaced primary has, or return None if that fails."""
-    from threefold.features.undo.losses import on_primary  # noqa: PLC0415 - only on a replaced site
+    from threefold.features.undo.losses import count as on_primary  # noqa: PLC0415 - only on a replaced site
 
     if by := seen.standing and seen.standing.by:
         with suppress(ThreefoldError, TimeoutError):

@@ -41,7 +41,7 @@ of `background.py`.
 the log is behind. `idleness.py` decides when that
 may happen rarely, `spared_beacon.py` which store gets it rarely,
 and `protect/reports/wake_up.py` ends the idleness for another process. The failure detector's side of
-an idle system is in `features/failover/detection/calm.py`.
+an idle system is in `features/failover/detection/monitor.py`.
 
 **A changed setting.** `primary_watch.py` queries the primary every second, and `settings_recorder.py` stores the
 settings after a reload. A recovery uses them in `recover/server_settings/recorded_settings.py`.

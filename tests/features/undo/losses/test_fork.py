@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.features.undo.losses.fork import Fork, fork_of_timelines
+from threefold.features.undo.losses.tally import Fork, fork_of_timelines
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.chosen_end import CHOSEN_END
 from threefold.postgres.wal.timeline import parse_history

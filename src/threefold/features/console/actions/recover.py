@@ -7,9 +7,14 @@ from pathlib import Path
 
 from threefold.features.console.actions.action import Action, Fields, Preview
 from threefold.features.console.copies import HOST, Copy, copy_for, free_port
-from threefold.features.console.history_choice import HistoryField
 from threefold.features.console.jobs.record import Job
-from threefold.features.console.planned_recovery import plan_recovery, read_target, refusal_facts, target_text
+from threefold.features.console.planned_recovery import (
+    HistoryField,
+    plan_recovery,
+    read_target,
+    refusal_facts,
+    target_text,
+)
 from threefold.features.console.visit import Visit
 from threefold.health.status.wording import headline
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable

@@ -15,9 +15,8 @@ from starlette.responses import Response
 from threefold.features.console.visit import SYSTEM, Visit, route
 from threefold.features.drill import result_words
 from threefold.features.drill.reports import wording
-from threefold.features.drill.reports.files import FILE_NAMES, JSON, Files
+from threefold.features.drill.reports.files import FILE_NAMES, JSON, Files, Signer
 from threefold.features.drill.reports.schedule import History
-from threefold.features.drill.reports.signing import Signer
 from threefold.features.drill.reports.summary import Summary, number_of
 from threefold.features.drill.reports.verification import HINTS, verify_everywhere
 from threefold.features.drill.reports_wiring import archive_of

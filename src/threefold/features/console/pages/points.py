@@ -1,31 +1,100 @@
-"""The page of the recovery points. The axis is loaded twice: from listings first, and then with what the log shows."""
+"""The page of the recovery points: periods, events and the rate of change on a time axis.
+
+The axis is loaded twice: from listings first, and then with what the log shows. Positions are percent of its width.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Final
 from urllib.parse import urlencode
 
 from starlette.responses import Response
 
 from threefold.features.console.copies import copies_of
-from threefold.features.console.pages.points_axis import RANGES, Axis, Event
 from threefold.features.console.visit import SYSTEM, Visit, route
 from threefold.features.undo.alerts.beacon import read_state
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import size
 from threefold.kernel.parsing.time_text import iso
 from threefold.recover.before.first_questions import points_of_all_parts
-from threefold.recover.before.log_activity import Activity, ActivityReader
-from threefold.recover.before.periods import periods_of
+from threefold.recover.before.log_activity import Activity, ActivityReader, Written
+from threefold.recover.before.periods import Period, periods_of
 from threefold.recover.before.recovery_points import RecoveryPoints
 from threefold.recover.plan.log import opened_log
 from threefold.recover.plan.single_moments import time_target
 from threefold.settings.components import Components, journal_of
 from threefold.storage.vault.manifest import Summary
 
+RANGES: Final = {
+    "hour": ("Hour", timedelta(hours=1)),
+    "day": ("Day", timedelta(days=1)),
+    "week": ("Week", timedelta(weeks=1)),
+    "all": ("All", None),
+}
+BARS: Final = 96
+_MIN_LENGTH: Final = timedelta(minutes=1)
+_MARGIN: Final = 0.05
+
 _AROUND_A_CHANGE = timedelta(minutes=1)
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A marker on the time axis of the recovery points.
+
+    ``kind`` is snapshot, single, unusable, restore-point, switch or mass-change. ``link`` is a path below the
+    system's overview.
+    """
+
+    at: datetime
+    kind: str
+    text: str
+    link: str = ""
+    link_text: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Axis:
+    since: datetime
+    until: datetime
+
+    @classmethod
+    def of(cls, name: str, times: Iterable[datetime], now: datetime) -> Axis:
+        """Build the time axis for the range ``name``, ending ``now``. The range "all" includes all ``times``."""
+        length = RANGES[name][1] or max((now - min(times, default=now)) * (1 + _MARGIN), _MIN_LENGTH)
+        return cls(now - length, now)
+
+    @property
+    def bar_seconds(self) -> float:
+        return (self.until - self.since).total_seconds() / BARS
+
+    def x(self, at: datetime) -> float:
+        return round(100 * min(max((at - self.since) / (self.until - self.since), 0), 1), 3)
+
+    def periods(self, periods: Sequence[Period]) -> list[Period]:
+        """The visible periods, cut to the axis."""
+        cut = (replace(each, since=max(each.since, self.since), until=min(each.until, self.until)) for each in periods)
+        return [each for each in cut if each.since < each.until]
+
+    def events(self, events: Iterable[Event]) -> list[Event]:
+        """The newest first. An event from a clock that is ahead is kept."""
+        return sorted((each for each in events if each.at >= self.since), key=lambda each: each.at, reverse=True)
+
+    def bars(self, written: Iterable[Written]) -> list[float]:
+        """The bytes in each of `BARS` equal intervals. A period's bytes are spread evenly."""
+        bars = [0.0] * BARS
+        for each in written:
+            first, last = ((at - self.since).total_seconds() / self.bar_seconds for at in (each.since, each.until))
+            if first == last and first >= 0:
+                bars[min(int(first), BARS - 1)] += each.size
+            elif first < last:
+                for bar in range(max(int(first), 0), min(int(last) + 1, BARS)):
+                    bars[bar] += each.size * max(min(last, bar + 1) - max(first, bar), 0) / (last - first)
+        return bars
 
 
 async def _page(visit: Visit) -> Response:

@@ -14,8 +14,8 @@ from threefold.features.console.jobs.record import Job
 from threefold.features.console.records_site import recorded, records_of
 from threefold.features.console.visit import SYSTEM, Visit, route
 from threefold.features.undo.audit_trail import undo_action
-from threefold.features.undo.command import command_words, with_options
 from threefold.features.undo.results import UndoRequest
+from threefold.features.undo.summary import command_words, with_options
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import duration
 from threefold.ui.web.undo import routes

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from starlette.responses import RedirectResponse, Response
 
-from threefold.features.console.lead import with_cause_first
+from threefold.features.console.next_action import with_cause_first
 from threefold.features.console.pages import overview_facts as facts
 from threefold.features.console.visit import Visit, route
 from threefold.health.rules.protection import GRAVEST

@@ -1,8 +1,13 @@
-"""Signs a drill's report, adds it to the chain, and keeps it in the local folder and in the stores."""
+"""Signs a drill's report, adds it to the chain, and keeps it in the local folder and in the stores.
+
+The local folder has one subfolder for each report.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import shutil
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -11,19 +16,80 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.drill.reports.chain import fork_warning
-from threefold.features.drill.reports.files import Files, examine
-from threefold.features.drill.reports.folder import read_report, report_folders, write_report
+from threefold.features.drill.reports.files import FILE_NAMES, Files, Signer, examine
 from threefold.features.drill.reports.schedule import DrillSchedule, Due, History, day_of
-from threefold.features.drill.reports.signing import Signer
 from threefold.features.drill.reports.stored import Listing, StoredReports
 from threefold.features.drill.reports.summary import Summary, in_order, number_of
 from threefold.features.drill.result import DrillResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
+from threefold.kernel.parsing.text_file import cannot_read
 from threefold.storage.stores.store import ObjectStore
 
+_MAX_FILE_BYTES: Final = 256 * 2**20
+
 _LISTING_TIMEOUT_S: Final = 10.0
+
+
+def is_report(folder: Path) -> bool:
+    """Whether the folder has the name of a report, or one of its files."""
+    if not os.path.isdir(folder):  # noqa: PTH112 - Path.is_dir raises PermissionError
+        return False
+    return number_of(folder.name) is not None or any(os.path.lexists(folder / name) for name in FILE_NAMES)
+
+
+def entries(folder: Path) -> list[Path]:
+    """Sorted, without hidden ones; empty if the folder does not exist. Raises BadInput."""
+    try:
+        return sorted(each for each in folder.iterdir() if not each.name.startswith("."))
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise cannot_read(folder, error) from None
+
+
+def report_folders(folder: Path) -> list[Path]:
+    """Return the subfolders of ``folder`` that hold a drill report. Raises BadInput."""
+    return [each for each in entries(folder) if is_report(each)]
+
+
+def read_report(folder: Path) -> dict[str, bytes]:
+    """The files of a report that exist. A file is cut at a size that no report has. Raises BadInput."""
+    files = {}
+    for path in (folder / name for name in FILE_NAMES):
+        try:
+            if path.is_file():
+                with path.open("rb") as file:
+                    files[path.name] = file.read(min(path.stat().st_size, _MAX_FILE_BYTES))
+        except OSError as error:
+            raise cannot_read(path, error) from None
+    return files
+
+
+def write_report(folder: Path, files: Files) -> None:
+    """Create a report's folder with all files, or not at all. Raises BadInput.
+
+    As root, it gives the report to the owner of the folder above, who runs the scheduled drills.
+    """
+    temporary = folder.with_name(f".{folder.name}.{os.getpid()}")
+    try:
+        temporary.mkdir(parents=True, exist_ok=True)
+        for name, data in files.items():
+            with (temporary / name).open("wb") as file:
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
+        if os.geteuid() == 0 and (owner := folder.parent.stat()).st_uid != 0:
+            for path in (*(temporary / name for name in files), temporary):
+                os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        temporary.rename(folder)
+    except OSError as error:
+        shutil.rmtree(temporary, ignore_errors=True)
+        raise BadInput(
+            f"cannot write {folder}: {(error.strerror or 'unknown reason').lower()}",
+            hint="make the folder writable, or set another one as [drill] reports",
+        ) from None
 
 
 @dataclass
@@ -179,7 +245,7 @@ class ReportArchive:
         return files, found.summary
 
     def _sign(self, result: DrillResult, inventory: Inventory) -> tuple[Summary, Files]:
-        from threefold.features.drill.reports.writing import write_files  # noqa: PLC0415 - reportlab is slow to import
+        from threefold.features.drill.reports.contents import write_files  # noqa: PLC0415 - reportlab is slow to import
 
         earlier = inventory.ordered
         began = datetime.fromisoformat(result.began_at)

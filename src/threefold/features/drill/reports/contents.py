@@ -1,19 +1,27 @@
-"""The ten contents of a report, as a document for HTML and PDF. Pure. report.json has every list in full."""
+"""Turns the result of a drill into the signed files of its report.
+
+The ten contents of a report become one document, for HTML and PDF. report.json has every list in full.
+"""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
+from hashlib import sha256
 from typing import Final
 
+from threefold.features.drill.costs import comparison
 from threefold.features.drill.criteria import CRITERIA
-from threefold.features.drill.reports.summary import Link, Summary
+from threefold.features.drill.reports.files import FORMAT, HTML, JSON, PDF, SUMS, Files, Signer, signed_files
+from threefold.features.drill.reports.summary import Link, Summary, chain_ends, report_name
 from threefold.features.drill.reports.wording import UNKNOWN, moment, money, number, seconds, trend
 from threefold.features.drill.result import Check, DrillResult, Timing, Write
-from threefold.features.drill.timing import comparison
 from threefold.kernel.output.words import size
 from threefold.recover.estimate.words import rates_sentences, sizes_text
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.html import to_html
+from threefold.ui.printing.pdf import to_pdf
 
 _MAX_ROWS: Final = 200
 _MAX_WRITES: Final = 10
@@ -22,6 +30,9 @@ _NOT_REACHED: Final = "Not checked: the drill ended before this step."
 _NO_FILES: Final = "Files outside the database were not recovered: the settings have no [[files]]."
 _REPEATED: Final = ". The schedule repeats a failed drill within a week, until one passes."
 _BLANK: Final = "\n\n\u00a0"  # room for handwriting
+
+_TREND_LENGTH: Final = 8
+_TREND_FIELDS: Final = ("name", "began_at", "plan", "outcome", "recovery_seconds", "lost_seconds", "deviations")
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,3 +336,35 @@ def _shortened(text: str) -> str:
     half = _MAX_OUTPUT_CHARACTERS // 2
     head, tail = text[:half].rsplit("\n", 1)[0], text[-half:].split("\n", 1)[-1]
     return f"{head}\n[shortened: report.json has the whole text]\n{tail}"
+
+
+def write_files(
+    result: DrillResult, number: int, earlier: Sequence[Summary], signer: Signer, *, stores_reached: bool
+) -> tuple[Summary, Files]:
+    """Produce the signed files of a drill's report, linked to the earlier reports, and its summary.
+
+    ``earlier`` holds all known reports. ``stores_reached`` is False if the stores may have further ones.
+    """
+    position = Position(
+        number=number,
+        name=report_name(number, result.id),
+        previous=tuple(Link(each.name, each.sha256) for each in chain_ends(earlier)),
+        stores_reached=stores_reached,
+        keys=tuple(each.fingerprint for each in signer.public_keys),
+        trend=tuple(sorted(earlier, key=lambda each: each.began)[-_TREND_LENGTH:]),
+    )
+    record = {
+        "format": FORMAT,
+        "name": position.name,
+        "number": number,
+        "previous": [asdict(each) for each in position.previous],
+        "stores_reached": stores_reached,
+        "keys": signer.key_records(),
+        "drill": asdict(result),
+        "trend": [{name: getattr(each, name) for name in _TREND_FIELDS} for each in position.trend],
+    }
+    document = report_document(result, position)
+    text = json.dumps(record, indent=2, ensure_ascii=False) + "\n"
+    contents = {JSON: text.encode(errors="replace"), HTML: to_html(document).encode(), PDF: to_pdf(document)}
+    files = signed_files(contents, signer)
+    return Summary.of_report(json.loads(files[JSON]), sha256(files[SUMS]).hexdigest()), files

@@ -9,11 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.drill.reports import chain
-from threefold.features.drill.reports.archive import ReportArchive
+from threefold.features.drill.reports.archive import ReportArchive, entries, is_report, read_report, report_folders
 from threefold.features.drill.reports.chain import Problem
-from threefold.features.drill.reports.files import FILE_NAMES, Examined, examine
-from threefold.features.drill.reports.folder import entries, is_report, read_report, report_folders
-from threefold.features.drill.reports.signing import PublicKey
+from threefold.features.drill.reports.files import FILE_NAMES, Examined, PublicKey, examine
 from threefold.features.drill.reports.summary import Summary, number_of
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.output.words import plural

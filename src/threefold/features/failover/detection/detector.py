@@ -6,10 +6,19 @@ stores and stops the old leader from acknowledging.
 
 Two conditions of the local process must not look like silence of the primary. The clock excludes both:
 
-- *Suspension*: only awake time counts (awake_clock.py).
+- *Suspension*: only awake time counts (detector.py).
 - *Isolation*: while fewer than two stores answer this process, the clock for everything but the stores stops. Otherwise
   the primary would look silent for the whole outage in the moment after the local network returns, when the stores
   answer and the primary's first reply is still on its way.
+
+*Awake time* counts only the time in which this process was running. A process that was suspended for 20 s has received
+nothing for 20 s, although the primary may have answered all along. Silence is therefore measured in awake time, so that
+a pause of the monitor does not look like a failure of the primary.
+
+The failure detector calls `at` several times a second. A step of the clock counts as `MAX_STEP_S` at most.
+So a garbage collection, a suspended machine, a loop without processor time or a clock that jumps forward adds at most
+half a second of silence. A clock that goes back adds nothing. Awake time never runs faster than the clock: on a
+machine that runs this process only every two seconds, each timeout takes four times as long.
 """
 
 from __future__ import annotations
@@ -18,7 +27,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from threefold.features.failover.detection.awake_clock import AwakeClock
 from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts, diagnose
 from threefold.features.failover.detection.monitor_report import (
@@ -31,6 +39,8 @@ from threefold.features.failover.detection.observation import ANSWERS, MonitorVi
 from threefold.features.failover.detection.phi_accrual import PhiAccrualDetector
 from threefold.storage.quorum.constants import QUORUM
 
+MAX_STEP_S: Final = 0.5
+
 __all__ = ["FailoverTimeouts", "SiteDetector"]
 
 PROBE_PERIOD_S: Final = 0.5
@@ -39,6 +49,30 @@ STORE_PERIOD_S: Final = 1.0
 MONITOR_TIMEOUT_S: Final = 6.0
 # A monitor that has been silent for longer than this was probably removed: the evidence no longer mentions it.
 MONITOR_REMOVED_S: Final = 600.0
+
+
+class AwakeClock:
+    """Converts the times of a monotonic clock into awake time, which begins at 0."""
+
+    def __init__(self) -> None:
+        self._last: float | None = None
+        self._awake = 0.0
+        self.missed = 0.0  # total seconds in which this process was not running
+
+    def at(self, now: float) -> float:
+        """Advance the clock to the monotonic time ``now``, and return the awake time, which never decreases.
+
+        For example, calls at 100.0, 100.2 and 120.2 return 0.0, 0.2 and 0.7.
+        """
+        if self._last is None:
+            self._last = now
+        passed = now - self._last
+        if passed > 0:
+            counted = min(passed, MAX_STEP_S)
+            self._awake += counted
+            self.missed += passed - counted
+        self._last = now
+        return self._awake
 
 
 @dataclass(slots=True)

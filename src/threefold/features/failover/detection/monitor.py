@@ -6,6 +6,10 @@ monitors.
 
 Test commits are made only on the server that the DRaaS server streams from: its beacon shows the same timeline and
 site. An old primary that has come back is probed without commits.
+
+A calm monitor sends fewer requests to the stores. A monitor is calm when the active primary, the leader and the stores
+have worked for `CALM_AFTER_S`, and no probe has changed its result. The probes of PostgreSQL keep their pace, and the
+first late answer ends the calm. So the time until a site is given up is the same.
 """
 
 from __future__ import annotations
@@ -19,9 +23,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from threefold.features.failover.detection import monitor_report
-from threefold.features.failover.detection.awake_clock import AwakeClock
-from threefold.features.failover.detection.calm import Calm
-from threefold.features.failover.detection.detector import SiteDetector
+from threefold.features.failover.detection.detector import AwakeClock, SiteDetector
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor_report import (
@@ -30,24 +32,59 @@ from threefold.features.failover.detection.monitor_report import (
     LeaderObservation,
     MonitorReport,
     ProbeResult,
+    ServerCondition,
 )
 from threefold.features.failover.detection.monitoring_session import ServerState
-from threefold.features.failover.detection.postgres_monitor import WRITE_INTERVAL_S, PostgresMonitor
-from threefold.features.failover.detection.site_monitor import SiteMonitor
+from threefold.features.failover.detection.postgres_monitor import WRITE_INTERVAL_S, PostgresMonitor, SiteMonitor
 from threefold.features.failover.detection.store_monitor import StoreMonitor
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.features import Feature, FeatureGate
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.reports.leader_beacon import PERIOD_S, LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.store_writes import StoreWrites
 from threefold.storage.stores.store import ObjectStore
 
+CALM_AFTER_S: Final = 30.0
+_MAX_ANSWER_AGE_S: Final = 0.9  # a query is sent every half second
+
 _CLOCK_INTERVAL_S: Final = 0.25  # half of the longest step that the awake clock counts
 _GATE_INTERVAL_S: Final = 600.0
 _DIAGNOSIS_INTERVAL_S: Final = 0.2
+
+
+class Calm:
+    """Tracks for how long a monitor has seen everything work without a change."""
+
+    def __init__(self) -> None:
+        self._results: object = None
+        self._since = 0.0
+
+    def observe(self, report: MonitorReport, leader: LeaderStatus | None, now: float) -> bool:
+        """Record the monitor's own latest ``report``, and return whether the monitor is calm.
+
+        Any fault or changed result starts the wait of `CALM_AFTER_S` again.
+        """
+        sites = [(each.host, each.process, each.sql, each.condition, each.timeline) for each in report.sites.values()]
+        results = sites, report.draas.epoch
+        if results != self._results or leader is None or not _all_work(report, leader):
+            self._results, self._since = results, now
+        return now - self._since >= CALM_AFTER_S
+
+
+def _all_work(report: MonitorReport, leader: LeaderStatus) -> bool:
+    """Tell whether the primary, the DRaaS server and all stores work and answer promptly, as a calm requires."""
+    primary = report.of(leader.site)
+    return (
+        {primary.sql, primary.process, report.draas.seen, *report.stores.values()} == {ProbeResult.OK}
+        and primary.condition is ServerCondition.SERVING
+        and primary.write in {ProbeResult.OK, ProbeResult.UNKNOWN}
+        and (primary.sql_age_s or 0.0) <= _MAX_ANSWER_AGE_S
+        and leader.state == "streaming"
+        and all(age < 1.5 * PERIOD_S for age in leader.accepted_s.values())
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +109,7 @@ class Monitor:
     """Probes the sites and the stores while its context is open: ``async with Monitor(...) as watch``.
 
     With ``publishes``, it writes its report into the stores every ``period_s``. With ``reads_reports``, it reads the
-    reports of other monitors, which a `SiteDiagnoser` needs. Without ``gate``, the monitor is never calm (calm.py).
+    reports of other monitors, which a `SiteDiagnoser` needs. Without ``gate``, the monitor is never calm (monitor.py).
     """
 
     def __init__(  # noqa: PLR0913 - options with defaults, given by name
@@ -176,7 +213,7 @@ class Monitor:
 
     @property
     def is_calm(self) -> bool:
-        """Tell whether everything has worked for long enough that the monitor sends fewer requests (calm.py)."""
+        """Tell whether everything has worked for long enough that the monitor sends fewer requests (monitor.py)."""
         return not self._stores.doubt.is_set()
 
     async def while_calm(self, seconds: float) -> None:

@@ -27,7 +27,7 @@ from threefold.kernel.crypto.sealed_document import DocumentFormat
 PREFIX: Final = "beacons/sentinel-"
 _FORMAT: Final = DocumentFormat("beacon", marked=True)
 REPORT_INTERVAL_S: Final = 1.0
-CALM_INTERVAL_S: Final = 3.0  # between two reports, or two beacons of an agent, while the monitor is calm (calm.py)
+CALM_INTERVAL_S: Final = 3.0  # between two reports, or two beacons of an agent, while the monitor is calm (monitor.py)
 # Marks the report of a calm monitor. It is stored as a key of ``store_ms``: earlier builds reject an unknown field.
 _CALM: Final = "+"
 _MAX_KNOWN_RUNS: Final = 32

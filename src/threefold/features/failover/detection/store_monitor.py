@@ -3,7 +3,7 @@
 Each store has a separate loop, so a store that hangs does not delay the others. "Object not found" counts as an answer
 too.
 
-While the monitor is calm (calm.py), the stores take turns. A store that is skipped counts as answering, because the
+While the monitor is calm (monitor.py), the stores take turns. A store that is skipped counts as answering, because the
 leader's beacon shows that it accepts writes. The store that the leader spares has old beacons, and takes no turn.
 """
 

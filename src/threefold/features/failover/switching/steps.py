@@ -41,7 +41,7 @@ class StepKind(StrEnum):
     The comments list the facts that a step carries.
     """
 
-    ORDERED = "ordered"  # to, source, reason, evidence, planned; more in switch_request.py and failure_times.py
+    ORDERED = "ordered"  # to, source, reason, evidence, planned; more in switch_request.py and site_evaluator.py
     STOPPED = "stopped"  # lsn: the checkpoint of the source's clean shutdown
     FENCED = "fenced"  # epoch, end, timeline: no lower epoch can extend the log
     PROMOTING = "promoting"  # dsn, copy_id: of the copy that will serve; files, agents, waits: site_files.py

@@ -16,9 +16,8 @@ from threefold.features.managed_database import catalog
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.rows.changes import peek
 from threefold.features.managed_database.rows.pgoutput import RowChange
-from threefold.features.managed_database.session import Session, on_source
+from threefold.features.managed_database.session import Session, on_source, yielding
 from threefold.features.managed_database.state import TrackedTable
-from threefold.features.managed_database.yielding import yielding
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn

@@ -1,4 +1,10 @@
-"""Runs ``pg_dump --schema-only``. The password is in its environment, which only this user can read."""
+"""Runs ``pg_dump --schema-only``, and reads the table of contents of its archive.
+
+The password is in pg_dump's environment, which only this user can read.
+
+The archive has the custom format (pg_backup_archiver.c). Unlike the plain format, it separates the objects reliably,
+and has the statement that drops each.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +12,18 @@ import asyncio
 import os
 import re
 from collections.abc import Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from io import BytesIO
 from pathlib import Path
 from typing import Final
 
 from threefold.features.managed_database.config import STATE_SCHEMA, SourceConfig
-from threefold.features.managed_database.schema.archive import DumpEntry, entries
-from threefold.features.managed_database.session import APPLICATION, Session
-from threefold.features.managed_database.yielding import yielding
-from threefold.kernel.errors import Unavailable
+from threefold.features.managed_database.session import APPLICATION, Session, yielding
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.conninfo import checked_conninfo
+
+_VERSIONS: Final = ((1, 14), (1, 15), (1, 16))
 
 _APPLICATION: Final = f"{APPLICATION} pg_dump"
 _OPTIONS: Final = (
@@ -48,6 +55,77 @@ _COLUMN_OPTIONS: Final = re.compile(
     r"""|"[^"]*"|'[^']*'""",
     re.MULTILINE,
 )
+
+
+@dataclass(frozen=True, slots=True)
+class DumpEntry:
+    """One object of a dump, with the statements that ``create`` and ``drop`` it.
+
+    ``tag`` is its name in the dump, and ``needs`` has the ``id`` of each entry that it depends on.
+    """
+
+    id: int
+    catalog: int  # the OID of the object's catalog; 0 for a part of another object
+    oid: int
+    kind: str
+    schema: str
+    tag: str
+    create: str
+    drop: str
+    needs: tuple[int, ...]
+
+    @property
+    def key(self) -> str:
+        """Return a text that identifies the object on both servers, whose OIDs differ."""
+        return f"{self.kind} {self.schema}.{self.tag} {self.drop}"
+
+    @property
+    def name(self) -> str:
+        """Return the object's kind and quoted name as ALTER needs them, such as ``TYPE public.mood``."""
+        return self.drop.strip().removeprefix("DROP ").removesuffix(";")
+
+
+class _Reader(BytesIO):
+    """Reads the numbers and texts of an archive, as pg_dump encodes them."""
+
+    def number(self) -> int:
+        """Read an integer: a byte for its sign, and four little-endian bytes."""
+        negative, value = self.read(1) != b"\0", int.from_bytes(self.read(4), "little")
+        return -value if negative else value
+
+    def text(self) -> str:
+        """Read a text that follows its length. An absent one, whose length is negative, gives ""."""
+        return self.read(max(self.number(), 0)).decode(errors="replace")
+
+
+def dump_entries(archive: bytes) -> list[DumpEntry]:
+    """Return the objects of an archive, in an order in which they can be created.
+
+    Raises Refused for an unknown version of the format.
+    """
+    reader = _Reader(archive)
+    magic = reader.read(5)
+    major, minor, _revision, int_size, offset_size, _format = reader.read(6)
+    if magic != b"PGDMP" or (major, minor) not in _VERSIONS or int_size != 4:
+        raise Refused(f"unknown archive version {major}.{minor} of pg_dump", hint="upgrade Threefold")
+    reader.read((1 if minor >= 15 else 5) + 7 * 5)  # the compression and the time
+    for _ in ("database", "server version", "pg_dump version"):
+        reader.text()
+    return [_entry(reader, minor, offset_size) for _ in range(reader.number())]
+
+
+def _entry(reader: _Reader, minor: int, offset_size: int) -> DumpEntry:
+    """Read one entry of the table of contents. ``minor`` is the format's minor version, which decides its fields."""
+    number, _has_data = reader.number(), reader.number()
+    catalog, oid, tag, kind = (reader.text() for _ in range(4))
+    _section = reader.number()
+    create, drop, _copy, schema, _tablespace, _access_method = (reader.text() for _ in range(6))
+    if minor >= 16:
+        _relkind = reader.number()
+    _owner, _with_oids = reader.text(), reader.text()
+    needs = tuple(map(int, iter(reader.text, "")))
+    reader.read(1 + offset_size)
+    return DumpEntry(number, int(catalog), int(oid), kind, schema, tag, create, drop, needs)
 
 
 async def dump_source(
@@ -96,7 +174,7 @@ async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, op
         )
     objects = [
         replace(each, create=without_column_versions(each.create)) if each.kind in _WITH_COLUMNS else each
-        for each in entries(archive)
+        for each in dump_entries(archive)
         if _is_object(each)
     ]
     # A provider's event trigger has its function in an excluded schema or in an extension.

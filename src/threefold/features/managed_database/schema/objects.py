@@ -14,8 +14,8 @@ from threefold.features.managed_database import catalog, state
 from threefold.features.managed_database.catalog import Table
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.schema import properties
-from threefold.features.managed_database.schema.archive import DumpEntry
 from threefold.features.managed_database.schema.columns import column_changes
+from threefold.features.managed_database.schema.dump import DumpEntry
 from threefold.features.managed_database.schema.properties import Property
 from threefold.features.managed_database.schema.renames import spare_name
 from threefold.features.managed_database.session import Session

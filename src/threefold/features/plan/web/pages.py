@@ -9,7 +9,7 @@ from typing import Final
 
 from starlette.responses import JSONResponse, Response
 
-from threefold.features.calls.status import CallStatus
+from threefold.features.calls.switch_record import CallStatus
 from threefold.features.plan import documents
 from threefold.features.plan.copies import PlanCopy
 from threefold.features.plan.overview import Overview

@@ -1,7 +1,11 @@
-"""One request to the plan's pages, and how it is answered. The server that received it provides the frame."""
+"""One request to the plan's pages, and how it is answered. The server that received it provides the frame.
+
+The telephone numbers in a text become links that a telephone dials.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -9,6 +13,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, quote, unquote
 
 from jinja2.environment import TemplateModule
+from markupsafe import Markup, escape
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
@@ -16,11 +21,30 @@ from threefold.features.plan import call_rules
 from threefold.features.plan.overview import Overview, ago, moment
 from threefold.features.plan.site import PlanSite
 from threefold.features.plan.web import forms
-from threefold.features.plan.web.phone_links import with_phone_links
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.ui.web import assets
 
+_NUMBER: Final = re.compile(
+    r"(?<![\w@.+])(\+?\(?\d[\d ()./\u00a0\u2011\u2013-]{1,30}\d)(?: ?(?:x|ext\.?) ?(\d{1,6}))?(?![\w@])"
+)
+_MIN_DIGITS: Final = 3
+
 STYLES: Final = Path(__file__).parent / "static"
+
+
+def with_phone_links(text: str) -> Markup:
+    """The text as HTML, with a link for each number."""
+    parts, end = [], 0
+    for match in _NUMBER.finditer(text):
+        written = match[1].replace("(0)", "") if match[1].startswith(("+", "00")) else match[1]
+        number = re.sub(r"[^\d+]", "", written)
+        if len(number) >= _MIN_DIGITS:
+            target = number + (f";ext={match[2]}" if match[2] else "")
+            parts += [escape(text[end : match.start()]), Markup('<a href="tel:{}">{}</a>').format(target, match[0])]
+            end = match.end()
+    return Markup().join([*parts, escape(text[end:])])
+
+
 TEMPLATES: Final = assets.environment(
     Path(__file__).parent / "templates", moment=moment, ago=ago, phones=with_phone_links
 )

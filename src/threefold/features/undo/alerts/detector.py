@@ -7,9 +7,8 @@ from contextlib import aclosing
 from typing import Final, NamedTuple
 
 from threefold.features.undo.alerts.rules import AlertRules
-from threefold.features.undo.log.name_search import search_names
 from threefold.features.undo.log.scanner import LogScanner
-from threefold.features.undo.log.server_names import ServerNames
+from threefold.features.undo.log.server_names import ServerNames, search_names
 from threefold.features.undo.results import ChangeSummary
 from threefold.features.undo.session import LiveDatabase
 from threefold.kernel.errors import ThreefoldError

@@ -4,21 +4,25 @@ Opening the log reads all entries after the newest segment, which takes hundreds
 once for each segment and epoch. In between, the leader's beacon says whether there are new entries, and it reads only
 those. While the leader is idle, the primary says so, and one store is read at a time. A sparse beacon
 lags behind the log, so the follower then reads on until two stores show no further entry.
+
+Unlike a request to a store, asking the primary whether it has written WAL (`PrimaryEnd`) costs no money.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from itertools import cycle, dropwhile
 from typing import Final
 
-from threefold.features.undo.alerts.primary_end import PrimaryEnd
+from threefold.features.undo.session import LiveDatabase
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.sql import read_only_session
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, read_leader, sequence
 from threefold.recover.plan.log import OpenLog
@@ -31,12 +35,56 @@ from threefold.storage.quorum.requests import Procedure
 from threefold.storage.quorum.slot_view import Keep, Scope, read_slots
 from threefold.storage.stores.store import ObjectStore
 
+_PRIMARY_TIMEOUT_S: Final = 2.0
+_QUERY: Final = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8 AS flushed"
+
 _TIMEOUT_S: Final = 20.0
 _ONE_STORE_TIMEOUT_S: Final = 2.0
 _TWO_STORES_TIMEOUT_S: Final = 5.0
 _MAX_SLOTS_AT_ONCE: Final = 16
 # Less new WAL than this has so few entries that a request for their bundle does not pay.
 _MIN_BUNDLED_BYTES: Final = 8192
+
+
+class PrimaryEnd:
+    """Compares the end of the primary's WAL with the end of the log. ``live`` finds the primary."""
+
+    def __init__(self, live: Callable[[], Awaitable[LiveDatabase]]) -> None:
+        self._live = live
+        self._epoch = 0
+        self._dsn = ""  # the primary of that epoch. Finding it takes requests to the stores.
+        self._not_at: tuple[int, Lsn] | None = None
+
+    async def is_at(self, epoch: int, end: Lsn) -> bool:
+        """Ask the primary whether its WAL ends at ``end``, where the log does, so that there is nothing new to read.
+
+        The answer is also False if that is unknown. After a False, the primary is asked again only for another
+        position.
+        """
+        if (epoch, end) == self._not_at:
+            return False
+        if await self._flushed(epoch) == end:
+            return True
+        self._not_at = epoch, end
+        return False
+
+    async def _flushed(self, epoch: int) -> int | None:
+        """Return the position up to which the primary has flushed its WAL, or None if it does not answer.
+
+        After an error or in a new epoch, the primary is looked up again.
+        """
+        dsn, self._dsn = self._dsn if epoch == self._epoch else "", ""
+        with suppress(ThreefoldError, TimeoutError):
+            if not dsn:
+                async with asyncio.timeout(_PRIMARY_TIMEOUT_S):
+                    dsn = (await self._live()).conninfo
+            async with read_only_session(
+                dsn, application_name="threefold records", timeout_s=_PRIMARY_TIMEOUT_S
+            ) as link:
+                (row,) = await link.rows(_QUERY)
+            self._epoch, self._dsn = epoch, dsn
+            return int(row["flushed"])
+        return None
 
 
 @dataclass(slots=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from threefold.features.undo.log.table_counts import describe_counts
+from threefold.features.undo.log.file_names import describe_counts
 from threefold.features.undo.results import ChangeSummary, TableCounts
 
 _MAX_TABLES_NAMED: Final = 3

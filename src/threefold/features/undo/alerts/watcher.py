@@ -16,8 +16,7 @@ from typing import Final
 
 from threefold.features.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
 from threefold.features.undo.alerts.detector import MassChange, MassChangeDetector
-from threefold.features.undo.alerts.follower import LogFollower
-from threefold.features.undo.alerts.primary_end import PrimaryEnd
+from threefold.features.undo.alerts.follower import LogFollower, PrimaryEnd
 from threefold.features.undo.alerts.rules import AlertRules, describe_change
 from threefold.features.undo.audit_trail import audit_marks
 from threefold.features.undo.log.scanner import LogScanner

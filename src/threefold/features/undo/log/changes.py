@@ -13,9 +13,8 @@ from datetime import datetime
 from heapq import heappush, heappushpop
 from typing import Final, TypeVar
 
-from threefold.features.undo.log.name_search import search_names
 from threefold.features.undo.log.scanner import LogScanner
-from threefold.features.undo.log.server_names import ServerNames
+from threefold.features.undo.log.server_names import ServerNames, search_names
 from threefold.features.undo.names import choose_table
 from threefold.features.undo.results import ChangeList, ChangeSummary
 from threefold.features.undo.session import LiveDatabase

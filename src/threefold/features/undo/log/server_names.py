@@ -1,19 +1,24 @@
 """The names of a server's databases and tables, from its live catalogs and from the log.
 
 The queries need no rights beyond CONNECT, and lock no user's table.
+
+`search_names` searches the log for the names of relations and files that the live catalog no longer has. PostgreSQL
+logs a whole page at its first change after a checkpoint. So the row of a dropped table is in the log between the
+previous checkpoint and the drop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from contextlib import aclosing, suppress
 from typing import Final
 
-from threefold.features.undo.log.file_names import FileNames
-from threefold.features.undo.log.scanner import full_xid
-from threefold.features.undo.log.table_counts import NamedCounts, name_counts
+from threefold.features.undo.log.file_names import FileNames, NamedCounts, name_counts
+from threefold.features.undo.log.scanner import WINDOW_BYTES, LogScanner, full_xid
 from threefold.features.undo.results import ChangeSummary
 from threefold.features.undo.session import LiveDatabase, Session
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import NotFound, ThreefoldError
+from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap import to_datetime
 from threefold.postgres.wal.heap_counts import (
     COUNTED,
@@ -24,6 +29,7 @@ from threefold.postgres.wal.heap_counts import (
     CountedBatch,
     CountedTransaction,
 )
+from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.page_images import decompress_image
 from threefold.postgres.wal.pg_class import ClassRow, class_rows
 
@@ -38,6 +44,10 @@ SELECT oid, relname, relnamespace, coalesce(pg_relation_filenode(oid), 0),
 FROM pg_class
 """
 _SETTINGS: Final = {"search_path": "pg_catalog", "statement_timeout": "30s"}
+
+_MAX_SEARCH_BYTES: Final = 2**30  # in each direction; the default of max_wal_size
+_STEP_BYTES: Final = 4 * WINDOW_BYTES
+_OVERLAP_BYTES: Final = 3 * PAGE_BYTES  # for the record that crosses the end of a step
 
 
 class ServerNames:
@@ -143,3 +153,26 @@ class ServerNames:
         relations = await session.rows(_RELATIONS.format(internal=live.internal_tables))
         self.of(oid).add_catalog(schemas, [ClassRow(*row) for row in relations])
         self._pg_class_files[oid] = await session.value("SELECT pg_relation_filenode('pg_class')")
+
+
+async def search_names(
+    scanner: LogScanner, names: ServerNames, start: int, end: int, lacks_names: Callable[[], bool]
+) -> None:
+    """Search the log around the range from ``start`` to ``end`` for missing table names, and add them to ``names``.
+
+    It reads on from ``end`` and then back from ``start``, up to 1 GiB each way, as long as ``lacks_names`` is true.
+    """
+    earliest = max(scanner.start, start - _MAX_SEARCH_BYTES)
+    before = [(stop - _STEP_BYTES, stop + _OVERLAP_BYTES) for stop in range(start, earliest, -_STEP_BYTES)]
+    for first, stop in [(end, end + _MAX_SEARCH_BYTES), *before]:
+        counter = wal_readers.ChangeCounter(first)
+        names.prepare(counter)
+        with suppress(NotFound):  # pruned
+            async with aclosing(scanner.feed(counter, first, stop)) as slices:
+                async for _ in slices:
+                    batch = counter.take()
+                    names.learn(batch, counter.magic)
+                    for transaction in batch.undecided:
+                        names.assign_roles(transaction, None, final=True)
+                    if not lacks_names():
+                        return

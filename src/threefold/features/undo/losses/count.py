@@ -1,4 +1,8 @@
-"""Counts a loss from the log in the stores. The primary only provides the names of its tables."""
+"""Counts the commits that a new primary lacks, from the WAL that still has them.
+
+`LossCounter` reads the log in the stores, and the primary only provides the names of its tables. Commits that exist
+only on a replaced primary are counted from the WAL that its replication slot keeps.
+"""
 
 from __future__ import annotations
 
@@ -10,22 +14,27 @@ from typing import Final
 
 from threefold.features.undo.log.scanner import LogScanner
 from threefold.features.undo.log.server_names import ServerNames
-from threefold.features.undo.losses.fork import Fork, fork_of_timelines, fork_of_wal
-from threefold.features.undo.losses.tally import LossTally
+from threefold.features.undo.losses.tally import Fork, LossTally, fork_of_timelines, fork_of_wal
 from threefold.features.undo.session import LiveDatabase
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
+from threefold.postgres.replication.connection import Identity, ReplicationLink
+from threefold.postgres.wal.layout import parse_size
 from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import parse_history
+from threefold.protect.leader.comparison import wal_of_primary
+from threefold.protect.primary.active_site import PrimaryAddress
+from threefold.protect.production.judgement import SESSION
+from threefold.protect.production.succession import Succession
 from threefold.protect.reports.lost_commits import LossCount
 from threefold.recover.plan.log import OpenLog, opened_log
 from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.storage.quorum.history import EarlierPart
-from threefold.storage.quorum.parts import timeline_of
-from threefold.storage.quorum.recovery_reader import Extent, read_extent
+from threefold.storage.quorum.parts import line_of, timeline_of
+from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.revisions import original
@@ -35,6 +44,11 @@ _MAX_BYTES_BEFORE_FORK: Final = 2**30  # how far back the first records of long 
 _COMPARED_SEGMENTS: Final = 2  # a part begins in the segment that its primary was writing
 _MAX_COMPARED_BYTES: Final = 2**26  # the compared WAL is in memory, and a segment can have 1 GB
 _NAMES_TIMEOUT_S: Final = 30.0
+
+_COMPARED_BYTES: Final = 8192
+_OTHER_WAL: Final = "the log does not end with the WAL of this primary"
+_PIECE_BYTES: Final = 16 * 2**20
+_MAX_SECONDS: Final = 3.0  # a person waits for `status`; the count of more WAL is a lower bound
 
 
 class LossCounter:
@@ -130,3 +144,51 @@ async def _tally(scanner: LogScanner, names: ServerNames, fork: Fork) -> LossCou
         async for _ in slices:
             pass
     return tally.result()
+
+
+async def count_unstored(
+    primary: PrimaryAddress, by: Succession, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock
+) -> LossCount:
+    """Count the primary's transactions after the end of its log, at which the succession ``by`` has replaced it.
+
+    Raises ThreefoldError if that WAL is gone, or if the log has ended with the WAL of another server, such as a clone.
+    """
+    async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
+        identity = await link.identify()
+    extent = await read_extent(stores, keyring, clock, hurried=True, part=by.part)
+    line = line_of(by.part, identity.timeline)
+    piece = next((each for each in extent.pieces() if each.timeline == line), None)
+    if piece is None or identity.flushed < piece.end:
+        raise NotFound(_OTHER_WAL)
+    stored, segment_bytes = piece.end, extent.segment_size
+    begin = Lsn(max(piece.start, stored - _COMPARED_BYTES))
+    in_log = b"".join([data async for *_, data in read_wal(stores, keyring, clock, extent, start=begin, end=stored)])
+    if in_log != await wal_of_primary(link.dsn, clock, begin, stored, identity.timeline):
+        raise NotFound(_OTHER_WAL)
+    return await _count(link.dsn, identity, stored, segment_bytes, clock)
+
+
+async def count_after_succession(primary: PrimaryAddress, by: Succession, clock: Clock) -> LossCount:
+    """Count like `count_unstored`, but without the stores. Raises ThreefoldError.
+
+    The result is a lower bound: only the log can show that the primary has not left it earlier, as a clone does.
+    """
+    async with await ReplicationLink.connect(primary.dsn, application_name=SESSION) as link:
+        identity, segment_bytes = await link.identify(), parse_size(await link.show("wal_segment_size"))
+    if identity.timeline != by.replaced_timeline or identity.flushed < by.end:
+        raise NotFound(_OTHER_WAL)
+    return replace(await _count(link.dsn, identity, Lsn(by.end), segment_bytes, clock), exact=False)
+
+
+async def _count(dsn: str, identity: Identity, stored: Lsn, segment_bytes: int, clock: Clock) -> LossCount:
+    """Count the transactions in the primary's WAL after the position ``stored``."""
+    start = stored - stored % segment_bytes  # transactions may have begun earlier
+    tally = LossTally(await read_names(lambda: dsn), start, Fork(stored))
+    position = tally.seek(int(start), segment_bytes)
+    until = clock.monotonic() + _MAX_SECONDS
+    while position < identity.flushed and clock.monotonic() < until:
+        end = min(position + _PIECE_BYTES, identity.flushed)
+        wal = await wal_of_primary(dsn, clock, Lsn(position), Lsn(end), identity.timeline)
+        await asyncio.to_thread(tally.feed, wal)
+        position = end
+    return replace(tally.result(), exact=identity.flushed <= position)

@@ -3,6 +3,13 @@
 It is a standby without a primary and is never promoted. All settings files of the original are replaced, so it has no
 archive, no preloaded libraries and no workers. Its only socket is in its private data folder. It has only some of
 the tables (selection.py).
+
+The log is written into its ``pg_wal`` exactly up to the position: PostgreSQL takes zeros for the end. A standby that is
+not open answers no queries, so its server log has to tell whether it has replayed all of its WAL.
+
+`SortOrderGuard` keeps it from using indexes that are wrong on this machine. The copy is read-only, so it cannot rebuild
+an index that the primary has sorted differently. A lookup through it would miss rows, and an undo would then restore
+too little. The copy's sessions read whole tables instead, which is slower.
 """
 
 from __future__ import annotations
@@ -10,33 +17,35 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
-from typing import Final
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final
 
 import psycopg
 
 from threefold.features.undo.images import WHOLE_RECOVERY_HINT
 from threefold.features.undo.past.folder import WORK_DIR_HINT
-from threefold.features.undo.past.replay_log import ReplayLog
 from threefold.features.undo.past.selection import LARGE_OBJECTS, files_to_leave_out
-from threefold.features.undo.past.sort_order import SortOrderGuard
-from threefold.features.undo.past.wal_feed import PastWal
 from threefold.features.undo.session import Session, error_text
 from threefold.features.undo.tables import NotFetched
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
+from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
-from threefold.postgres.binaries import Binaries
+from threefold.postgres.binaries import Account, Binaries
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
-from threefold.postgres.wal.layout import PAGE_BYTES
-from threefold.postgres.wal.timeline import parse_history
+from threefold.postgres.wal.layout import PAGE_BYTES, segment_name
+from threefold.postgres.wal.tablespace_records import keep_tablespaces_inside
+from threefold.postgres.wal.timeline import History, parse_history, timeline_at
+from threefold.protect.snapshot.database_needs import CollationReader
 from threefold.recover.conf_files.settings_files import conf_lines
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import Marker
 from threefold.recover.folder.temporary_copy import TemporaryCopy
 from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.check import MachineCheck
+from threefold.recover.machine.sort_changes import change_of
 from threefold.recover.plan.log import OpenLog
 from threefold.recover.plan.replay_plan import Plan
 from threefold.recover.plan.targets import Latest
@@ -44,8 +53,26 @@ from threefold.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.snapshot.preparation import Preparation
 from threefold.recover.snapshot.snapshot_part import SnapshotPart, number_of
-from threefold.recover.wal.pg_wal import write_histories
+from threefold.recover.wal.pg_wal import create, publish, split, write_histories
+from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.chunk_store import Vault
+
+_WAITING: Final = b"waiting for WAL to become available"  # once per wal_retrieve_retry_interval, never during a replay
+_CONSISTENT: Final = b"consistent recovery state reached"
+_MIN_WAITS: Final = 10  # the first one may precede the last WAL, and the postmaster needs a moment to open
+
+_READ_BYTES = 2 * SEGMENT_BYTES
+
+_WITHOUT_INDEXES: Final = dict.fromkeys(
+    (
+        "enable_indexscan",
+        "enable_indexonlyscan",
+        "enable_bitmapscan",
+        "enable_partition_pruning",
+        "constraint_exclusion",
+    ),
+    "off",
+)
 
 _PORT: Final = 5432  # only part of the socket's name
 _POLL_S: Final = 0.005
@@ -75,6 +102,133 @@ _CATALOG_FILES: Final = (
     f"SELECT pg_relation_filenode(oid) FROM pg_class WHERE oid < 16384 AND oid NOT IN {LARGE_OBJECTS}"
 )
 _REPLAYED: Final = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8"
+
+
+class ReplayLog:
+    """Watches the server log of a past copy for signs of how far its replay has come.
+
+    Create it after the last WAL is written, because earlier waits for WAL do not count.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Remember the current end of the server log at ``path``, so that only later lines count."""
+        self._path = path
+        self._start = path.stat().st_size
+
+    def is_exhausted(self) -> bool:
+        """Tell whether the server has replayed all WAL that it has, because it keeps logging that it waits for more."""
+        with self._path.open("rb") as file:
+            file.seek(self._start)
+            return file.read().count(_WAITING) >= _MIN_WAITS
+
+    def is_consistent(self) -> bool:
+        """Tell whether the server has logged that its recovery has reached a consistent state."""
+        return _CONSISTENT in self._path.read_bytes()
+
+
+class PastWal:
+    """Feeds a past copy with WAL, so that its replay stops at a chosen record. ``end`` is how far it has written."""
+
+    def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account, start: Lsn) -> None:
+        """Prepare to write WAL from ``start`` on into ``pg_wal``, in files that belong to ``owner``."""
+        self.end = int(start)
+        self._folder = pg_wal
+        self._size = segment_size
+        self._history = history
+        self._owner = owner
+        self._buffer = bytearray()  # from the page of `end` on; the stores return whole segments
+        self._buffer_start = int(start)
+
+    async def extend(self, log: OpenLog, position: int, progress: Progress) -> None:
+        """Fetch the log and write it into pg_wal exactly up to ``position``, the start or the end of a record."""
+        read = self._buffer_start + len(self._buffer)
+        if read >= position:
+            progress.advance(await asyncio.to_thread(self._write, position))
+            return
+        until = min(position + -position % SEGMENT_BYTES, log.extent.end)
+        # A longer read would fetch more segments at once, each with its memory.
+        for begin in range(read - read % SEGMENT_BYTES, until, _READ_BYTES):
+            async for _, _, data in log.read(Lsn(max(begin, read)), Lsn(min(begin + _READ_BYTES, until))):
+                progress.advance(await asyncio.to_thread(self._receive, data, position))
+
+    def _receive(self, data: bytes, position: int) -> int:
+        """Take in fetched WAL, write it up to ``position`` at most, and return the number of bytes written.
+
+        The paths of new tablespaces are rewritten to stay inside the copy. Until the position is reached, the last page
+        is held back, because a record in it may have to be rewritten when it is complete.
+        """
+        self._buffer += data
+        keep_tablespaces_inside(self._buffer, start=self._buffer_start, segment_size=self._size)
+        read = self._buffer_start + len(self._buffer)
+        complete = read + -read % 8 >= position  # the log may lack the padding of its last record
+        return self._write(min(position, read) if complete else read - PAGE_BYTES)
+
+    def _write(self, until: int) -> int:
+        """Write the buffered WAL up to the LSN ``until``, drop the finished pages, and return the bytes written."""
+        began = self.end
+        if until > began:
+            self._append(memoryview(self._buffer)[began - self._buffer_start : until - self._buffer_start])
+        page = self.end - self.end % PAGE_BYTES
+        del self._buffer[: page - self._buffer_start]
+        self._buffer_start = page
+        return self.end - began
+
+    def _append(self, data: memoryview) -> None:
+        """Write WAL at ``end`` into the segment files that it belongs to, and advance ``end``."""
+        for at, piece in split(self.end, data, self._size):
+            with self._segment(at // self._size).open("r+b") as file:
+                file.seek(at % self._size)
+                file.write(piece)
+            self.end += len(piece)
+
+    def _segment(self, number: int) -> Path:
+        """Return the path of the WAL segment with this number, and create it filled with zeros if it is missing.
+
+        The server replays while the segment is written, so the file gets its name first. It is never synced.
+        """
+        timeline = timeline_at(self._history, (number + 1) * self._size - 1)
+        path = self._folder / segment_name(timeline, number, self._size)
+        if not path.exists():
+            with create(self._folder, self._owner) as file:
+                file.truncate(self._size)
+                publish(file, path, sync=False)
+        return path
+
+
+@dataclass
+class SortOrderGuard:
+    """Switches off the indexes in sessions of a past copy where they may be sorted for another machine.
+
+    ``other_timeline`` says that the log passes a promotion, after which another machine may have rebuilt the indexes.
+    """
+
+    machine: MachineCheck
+    other_timeline: bool
+    _reader: CollationReader = field(default_factory=CollationReader)
+    _noted: bool = False
+
+    async def restrict(self, session: Session) -> None:
+        """Switch the indexes off in this session, if a collation of its database may behave differently here."""
+
+        async def rows(query: str) -> list[dict[str, Any]]:
+            """Run a query of the collation reader in the past copy, and return its rows as dictionaries."""
+            try:
+                cursor = await session.connection.execute(query.encode())
+            except psycopg.Error as error:
+                raise Unavailable(f"cannot read the past copy: {error_text(error)}") from error
+            names = [each.name for each in cursor.description or ()]
+            return [dict(zip(names, row, strict=True)) for row in await cursor.fetchall()]
+
+        collations = (await self._reader.in_use(rows)).values()
+        differs = self.machine.other_processor or any(change_of(each, self.machine.recorded) for each in collations)
+        if differs and not self._noted:
+            self._noted = True
+            self.machine.progress.note("this machine sorts text differently: the past copy reads without its indexes")
+        # On a busy primary the measurement can time out, and equal versions do not prove an equal order.
+        measured = {each.definition for each in self.machine.recorded if each.sorting}
+        is_unknown = any(each.definition not in measured for each in collations)
+        if differs or is_unknown or (self.other_timeline and collations):
+            await session.configure(_WITHOUT_INDEXES)
 
 
 def _settings(major: int, segment_size: int, timeline: int) -> dict[str, str]:

@@ -2,28 +2,35 @@
 
 Only `apply` writes. It takes its request from a finished preview, and marks that preview before its first await. So
 each preview is applied at most once. A restart drops all previews, and all typed logins.
+
+A typed login stays in memory between a preview and its apply, apart from the jobs and their JSON.
+
+The records service is opened on first use, and again after it was closed. Closing removes the past copy. The next use
+reads the settings and keys again, so a server that runs for months follows a key rotation, a replaced store and a
+fail-over.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import replace
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, nullcontext
+from dataclasses import asdict, dataclass, field, replace
+from datetime import datetime
 from functools import partial
-from typing import Final
+from typing import Any, Final, Literal
 
-from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
-from threefold.features.undo.role_login import LoginRejected, NeedsLogin, RoleLogin
-from threefold.features.undo.web.held_logins import HeldLogins
-from threefold.features.undo.web.job import Job, to_json
-from threefold.features.undo.web.on_demand import OnDemandService
-from threefold.features.undo.web.queries import Query, parse_query, run_query
+from threefold.features.undo.results import Author, LoggedChange, RestoreRequest, UndoRequest
+from threefold.features.undo.service import RecordsService
+from threefold.features.undo.session import LoginRejected, NeedsLogin, RoleLogin
+from threefold.features.undo.web.queries import Query, QueryResult, parse_query, run_query
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.report import Report
 from threefold.ui.web.undo.backend import Json, Texts
+
+LOGIN_LIFETIME_S: Final = 600.0
 
 IDLE_TIMEOUT_S: Final = 600.0
 RESULT_LIFETIME_S: Final = 1800.0
@@ -34,6 +41,172 @@ _CLEANUP_INTERVAL_S: Final = 10.0
 _QUICK_RESULT_S: Final = 0.5  # a job that ends within this time needs no progress page
 _APPLY_GRACE_S: Final = 5.0
 _WRITES: Final = (UndoRequest, RestoreRequest)
+
+
+@dataclass(slots=True)
+class JobProgress:
+    """The `Progress` of a job, which keeps the current step and the notes for the pages and the API."""
+
+    text: str = "waiting for an earlier request"
+    done: int = 0
+    total: int | None = None
+    notes: list[str] = field(default_factory=list)
+
+    def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
+        """Begin the next step of the job, and show ``text`` for it with a progress of zero."""
+        del name, unit
+        self.text, self.done, self.total = text, 0, total
+
+    def advance(self, amount: int) -> None:
+        """Add ``amount`` to the work that is done in the current step."""
+        self.done += amount
+
+    def note(self, text: str) -> None:
+        """Keep a remark for the user, which is shown with the job."""
+        self.notes.append(text)
+
+
+@dataclass(slots=True)
+class Job:
+    """One query, preview or apply that runs in the background, with its progress and its result or error."""
+
+    id: str
+    kind: str
+    fields: dict[str, str]  # as they were typed
+    author: Author
+    started: datetime
+    applies: bool = False
+    query: Query | None = None  # None: the fields are invalid
+    state: Literal["running", "done", "failed", "cancelled"] = "running"
+    progress: JobProgress = field(default_factory=JobProgress)
+    result: QueryResult | None = None
+    error: ThreefoldError | None = None
+    ended: float | None = None  # monotonic
+    seconds: float = 0.0  # of its work, without the wait for earlier jobs
+    apply_job: str | None = None  # the job that applies this preview
+    role: str | None = None  # of a typed login; jobs.py has its password
+    change: LoggedChange | None = None  # from the job that asked for this login
+
+    def as_json(self) -> Json:
+        """Return the job as the API and the pages see it. It contains no password."""
+        return {
+            "id": self.id,
+            "kind": self.kind,
+            "fields": self.fields,
+            "started": self.started.isoformat(),
+            "state": self.state,
+            "applies": self.applies,
+            "apply_job": self.apply_job,
+            "role": self.role,
+            "progress": asdict(self.progress),
+            "result": to_json(self.result) if self.result else None,
+            "error": error_json(self.error) | _login_json(self.error) if self.error else None,
+        }
+
+
+def error_json(error: ThreefoldError) -> Json:
+    """Return an error in the API's format: its kind, its message and its hint."""
+    return {"kind": error.kind, "error": error.message, "hint": error.hint}
+
+
+def _login_json(error: ThreefoldError) -> Json:
+    """Return the field ``login`` for an error that another database login can solve, or else nothing."""
+    if not isinstance(error, NeedsLogin):
+        return {}
+    return {"login": {"role": error.role, "remedy": error.remedy, "change": error.change and to_json(error.change)}}
+
+
+def to_json(result: Any) -> Json:
+    """Convert a dataclass of undo/results.py to a dictionary with the types that a JSON parser returns."""
+    return asdict(result, dict_factory=lambda pairs: {name: _json_value(value) for name, value in pairs})
+
+
+def _json_value(value: object) -> object:
+    """Convert a field's value for JSON: a time becomes ISO 8601 text, and a tuple a list."""
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return list(value) if isinstance(value, tuple) else value
+
+
+@dataclass(slots=True)
+class _Held:
+    """One typed login, when it was last used, and the ids of the jobs that may use it."""
+
+    login: RoleLogin
+    last_used: float
+    jobs: set[str]
+
+
+class HeldLogins:
+    """The database logins that users have typed, kept in memory for the jobs that may use them.
+
+    A login belongs to the job for which it was typed, and to the jobs that continue it. Other requests cannot use it,
+    because only the browser or the program that started a job knows the job's id.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._held: list[_Held] = []
+
+    def add(self, job_id: str, login: RoleLogin) -> None:
+        """Keep a login that was typed for the job ``job_id``."""
+        self._held.append(_Held(login, self._clock.monotonic(), {job_id}))
+
+    def share(self, earlier_id: str, job_id: str) -> None:
+        """Let a job use the login of an earlier one, if that still has one."""
+        if held := self._find(earlier_id):
+            held.jobs.add(job_id)
+
+    def use(self, job_id: str) -> RoleLogin | None:
+        """Return the job's login, or None if it has none, and let the login's lifetime begin again."""
+        if held := self._find(job_id):
+            held.last_used = self._clock.monotonic()
+        return held.login if held else None
+
+    def drop(self, job_id: str) -> None:
+        """Drop the job's login, also for the jobs that share it."""
+        self._held = [each for each in self._held if job_id not in each.jobs]
+
+    def drop_idle(self, running: set[str]) -> None:
+        """Drop the logins that no job has used for `LOGIN_LIFETIME_S`, except those of the ``running`` jobs."""
+        now = self._clock.monotonic()
+        self._held = [each for each in self._held if each.jobs & running or now - each.last_used < LOGIN_LIFETIME_S]
+
+    def _find(self, job_id: str) -> _Held | None:
+        """Return the held login that the job may use, or None, without extending its lifetime."""
+        return next((each for each in self._held if job_id in each.jobs), None)
+
+
+class OnDemandService:
+    """Holds the records service while it is open, and opens it with ``open_service`` when it is needed."""
+
+    def __init__(self, open_service: Callable[[], AbstractAsyncContextManager[RecordsService]]) -> None:
+        """Keep ``open_service`` for the first use. The records service is not opened yet."""
+        self._open_service = open_service
+        self._service: RecordsService | None = None
+        self._resources = AsyncExitStack()
+        self._lock = asyncio.Lock()
+
+    async def get(self) -> RecordsService:
+        """Return the records service, and open it first if it is closed."""
+        async with self._lock:
+            if self._service is None:
+                self._service = await self._resources.enter_async_context(self._open_service())
+            return self._service
+
+    async def close(self) -> None:
+        """Close the records service, which removes its past copy.
+
+        The removal continues if the caller is cancelled, and the next call waits for it.
+        """
+        await asyncio.shield(self._close())
+
+    async def _close(self) -> None:
+        """Release the service's resources under the lock, so that `get` waits until that is done."""
+        async with self._lock:
+            self._service = None
+            await self._resources.aclose()
+
 
 _Around = Callable[[Job], AbstractContextManager[object]]
 

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final, Literal
 from zoneinfo import ZoneInfo
 
-from threefold.features.undo.moments import parse_moment
+from threefold.features.undo.names import parse_moment
 from threefold.features.undo.results import (
     Author,
     ChangeList,
@@ -22,8 +22,8 @@ from threefold.features.undo.results import (
     UndoRequest,
     WriteReport,
 )
-from threefold.features.undo.role_login import RoleLogin
 from threefold.features.undo.service import RecordsService
+from threefold.features.undo.session import RoleLogin
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.zones import check_not_repeated

@@ -3,17 +3,17 @@
 Read stage.py first, for the terms of all SQL here. A *stage* is a temporary table with the images of one table, and a
 row is known by its number in the stage. Then follow transaction.py, which runs these steps:
 
-1. preparation.py loads the stages (staging.py), chooses the rows (selection.py), checks the privileges (rights.py), and
-   finds the live rows where a key does not settle that (locating.py).
+1. preparation.py loads the stages (preparation.py), chooses the rows (selection.py), checks the privileges (rights.py),
+   and finds the live rows where a key does not settle that (preparation.py).
 2. apply.py locks and compares the live rows. It finds the columns that triggers write by a trial (triggers.py) and from
    their source (trigger_source.py), and makes a plan for each table.
-3. writer.py carries the plans out. screening.py finds the rows that constraints do not allow. swaps.py, moved_keys.py
-   and linked_updates.py handle exchanged unique values and changed keys.
+3. writer.py carries the plans out. screening.py finds the rows that constraints do not allow. writer.py, moved_keys.py
+   and moved_keys.py handle exchanged unique values and changed keys.
 4. returned_rows.py corrects what triggers did to the returned rows, side_effects.py finds what else they did, and
    sequences.py moves sequences past the returned rows.
-5. report.py, left_out.py and application_notes.py describe the result. returned_files.py and gone_files.py check and
+5. report.py, report.py and report.py describe the result. gone_files.py and gone_files.py check and
    restore the rows' files.
-6. audit.py records the write before and after its commit.
+6. features/undo/audit_trail.py records the write before and after its commit.
 
-All steps use statements.py for SQL, live_rows.py to run it in savepoints, and relatives.py to follow foreign keys.
+All steps use statements.py for SQL, live_rows.py to run it in savepoints, and live_rows.py to follow foreign keys.
 """

@@ -14,8 +14,7 @@ from psycopg import Rollback
 from threefold.features.undo.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
 from threefold.features.undo.results import Outcome
 from threefold.features.undo.write import moved_keys, returned_rows, side_effects, statements
-from threefold.features.undo.write.live_rows import LiveRows
-from threefold.features.undo.write.relatives import deleted_relatives
+from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives
 from threefold.features.undo.write.stage import Stage
 from threefold.features.undo.write.trigger_source import inserts_into
 from threefold.features.undo.write.triggers import TriggerEffects, TriggerTrial, log_notes

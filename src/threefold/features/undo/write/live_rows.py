@@ -1,7 +1,11 @@
-"""Reads and writes the live rows of stages in savepoints, and finds the rows that make a statement fail."""
+"""Reads and writes the live rows of stages in savepoints, and finds the rows that make a statement fail.
+
+It also finds the staged rows that reference each other.
+"""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final
@@ -10,14 +14,13 @@ import psycopg
 from psycopg import errors
 
 from threefold.features.undo.catalog import constraint_columns
-from threefold.features.undo.merge import NO_COLUMNS, Columns, Obstacle
+from threefold.features.undo.merge import DELETED, NO_COLUMNS, Columns, Obstacle
 from threefold.features.undo.names import key_text
 from threefold.features.undo.results import Outcome
-from threefold.features.undo.role_login import NeedsLogin
-from threefold.features.undo.session import Session, error_text
-from threefold.features.undo.tables import shortened
+from threefold.features.undo.session import NeedsLogin, Session, error_text
+from threefold.features.undo.tables import ForeignKey, shortened
 from threefold.features.undo.write import statements
-from threefold.features.undo.write.stage import Batch, Stage
+from threefold.features.undo.write.stage import Batch, Stage, among
 from threefold.kernel.errors import ThreefoldError, Unavailable
 
 Action = Callable[[Batch], Awaitable[object]]
@@ -28,6 +31,8 @@ _READ_ROWS: Final = 25_000
 _BY_SQLSTATE: Final = {"23503": Outcome.PARENT_GONE, "23505": Outcome.KEY_TAKEN, "23P01": Outcome.KEY_TAKEN}
 # Invalid values, violated constraints, and an identity column that accepts no value.
 _ROW_ERRORS: Final = ("22", "23", "428C9")
+
+Side = Callable[[Stage, str, str], str]
 
 
 class SuppressedError(psycopg.IntegrityError):
@@ -233,3 +238,58 @@ def _halves(batch: Batch) -> list[Batch]:
         return [{stage: rows} for stage, rows in batch.items()]
     ((stage, rows),) = batch.items()
     return [{stage: rows[: len(rows) // 2]}, {stage: rows[len(rows) // 2 :]}]
+
+
+def references(key: ForeignKey, child: Stage, parent: Stage, side: Side, alias: str = "c") -> str:
+    """Return the SQL condition that the staged row ``alias`` references the staged parent ``p`` by ``key``.
+
+    ``side`` chooses the images that are compared, such as `Stage.before`.
+    """
+    return " AND ".join(
+        f"{child.cast(own, side(child, own, alias))} = {parent.cast(other, side(parent, other, 'p'))}"
+        + parent.table.columns[other].collate
+        for own, other in key.columns.items()
+    )
+
+
+def _neighbours(stage: Stage, rows: Collection[int], side: Side, *, up: bool) -> list[tuple[Stage, str]]:
+    """Return for each foreign key the other stage, and a query for the parents (``up``) or children of ``rows``."""
+    own, wanted = "cp" if up else "pc"
+    queries = []
+    for key, other in stage.parents if up else stage.children:
+        condition = references(key, stage, other, side) if up else references(key, other, stage, side)
+        exists = f"EXISTS (SELECT FROM {stage.sql} {own} WHERE {among(rows, own)} AND {condition})"
+        queries.append((other, f"SELECT n FROM {other.sql} {wanted} WHERE {exists}"))
+    return queries
+
+
+async def related(session: Session, source: Stage, rows: Collection[int], target: Stage) -> set[int]:
+    """Return the rows of ``target`` that are parents or children of these ``rows``, before or after the transaction.
+
+    If no foreign key connects the two stages, all rows of ``target`` are returned.
+    """
+    queries = [
+        query
+        for side in (Stage.before, Stage.after)
+        for up in (True, False)
+        for other, query in _neighbours(source, rows, side, up=up)
+        if other is target
+    ]
+    return set(await session.column(" UNION ".join(queries))) if queries else target.all_rows
+
+
+async def deleted_relatives(
+    session: Session, stage: Stage, rows: set[int], *, up: bool, kinds: str = DELETED
+) -> dict[Stage, set[int]]:
+    """Return by stage the deleted ancestors (``up``) or descendants that ``rows`` had before the transaction.
+
+    ``kinds`` names the kinds of rows to follow and return, if these are more than the deleted ones.
+    """
+    found: dict[Stage, set[int]] = defaultdict(set)
+    waiting = [(stage, rows)] if rows else []
+    while waiting:
+        for other, query in _neighbours(*waiting.pop(), Stage.before, up=up):
+            if new := set(await session.column(f"{query} AND strpos('{kinds}', kind) > 0")) - found[other]:
+                found[other] |= new
+                waiting.append((other, new))
+    return found

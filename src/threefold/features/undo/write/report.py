@@ -1,16 +1,23 @@
-"""Builds the report of a write within its transaction, so that examples show what the database really holds."""
+"""Builds the report of a write within its transaction, so that examples show what the database really holds.
+
+It names the rows of a transaction that an undo of chosen records leaves out. They may belong to the chosen records
+without a foreign key, as attachments often do.
+
+It also says what the write does to the time stamps and the history that an application keeps without triggers.
+"""
 
 from __future__ import annotations
 
 import heapq
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from threefold.features.undo.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
+from threefold.features.undo.merge import AS_AFTER, DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
 from threefold.features.undo.names import key_text
-from threefold.features.undo.results import WRITES, ExampleRow, Outcome, TableReport, ValueChange
+from threefold.features.undo.results import WRITES, ExampleRow, LeftOut, LeftOutRow, Outcome, TableReport, ValueChange
 from threefold.features.undo.tables import TEXTS, shortened
+from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.stage import Stage, among
 
@@ -31,6 +38,13 @@ _SKIP: Final = f"""
             FROM search WHERE step > 0)
         SELECT max(same) - {_CONTEXT} FROM search) ELSE 0 END AS skip
     FROM (SELECT coalesce(nullif(v.live, v.b), v.a)) o (other) OFFSET 0"""
+
+_CHANGES: Final = {DELETED: "deleted", UPDATED: "updated", INSERTED: "inserted"}
+_LEFT_OUT_EXAMPLES: Final = 20
+
+_STAMP_NAME: Final = re.compile(r"updat|modif|chang|edit(ed|_)|write_?date|stamp|version|revision", re.IGNORECASE)
+_AUTHOR_NAME: Final = re.compile(r"(by|user|uid|_id)$", re.IGNORECASE)
+_NAMED_COLUMNS: Final = 3
 
 
 async def table_report(
@@ -117,3 +131,94 @@ def label(stage: Stage, other: Callable[[str], str]) -> str:
         return "NULL"
     name = next(filter(_NAME_COLUMN.search, texts), texts[0])
     return shortened(f"coalesce({stage.before(name)}, {other(name)}, {stage.after(name)})")
+
+
+async def left_out(live: LiveRows, stage: Stage, limit: int | None) -> LeftOut | None:
+    """Report the rows of one table that the user did not choose and that are still as the transaction left them.
+
+    Returns None if there are none. Call it after the write, whose cascades and triggers may have set some rows back.
+    """
+    rows = stage.left_out - await _settled(live, stage)
+    if not rows:
+        return None
+    counts, examples = {}, []
+    for kind, change in _CHANGES.items():
+        own = rows & stage.rows[kind]
+        counts[change] = len(own)
+        if own and stage.table.readable:
+            found = await live.session.rows(_left_out_query(stage, heapq.nsmallest(limit or _LEFT_OUT_EXAMPLES, own)))
+            examples += [LeftOutRow(change, key_text(key), text or "") for key, text in found]
+    return LeftOut(stage.table.name, examples=tuple(examples), **counts)
+
+
+async def _settled(live: LiveRows, stage: Stage) -> set[int]:
+    """Return the rows that were not chosen but need no mention, because they have changed since the transaction.
+
+    Rows that cannot be compared are not among them.
+    """
+    settled: set[int] = set()
+    reassigned = set[int]().union(*stage.reassigned.values())
+
+    async def compare() -> None:
+        """Compare the rows that were not chosen with the live rows, and collect those that have changed since."""
+        as_after = f"""CASE s.kind WHEN '{UPDATED}' THEN strpos({statements.column_states(stage)}, '{AS_AFTER}') > 0
+            WHEN '{DELETED}' THEN NOT ({statements.equals(stage, stage.writable, stage.before)}) ELSE true END"""
+        found = await live.read(stage, stage.left_out, as_after)
+        settled.update(row for row in stage.left_out - reassigned if not found.get(row, row in stage.rows[DELETED]))
+
+    if stage.left_out and stage.key and stage.table.readable:
+        await live.attempt(compare())  # the type of its key may have changed
+    return settled
+
+
+def _left_out_query(stage: Stage, rows: list[int]) -> str:
+    """Return the query for the key and the label of these rows, which the report shows as left out."""
+    key = ", ".join(map(stage.original, stage.key))
+    return f"SELECT ARRAY[{key}]::text[], {label(stage, stage.after)} FROM {stage.sql} s WHERE {among(rows)} ORDER BY n"
+
+
+def application_notes(plans: Mapping[Stage, TablePlan], left_to_triggers: Mapping[Stage, Columns]) -> list[str]:
+    """Return a note that the application's own history and time stamps miss this write, or [] if nothing is written.
+
+    The note is given for every write, because a history cannot be recognised. It names the columns that look like time
+    stamps, and says whether they were set back or are unchanged.
+    """
+    written = {stage: plan for stage, plan in plans.items() if any(plan.outcomes[each] for each in WRITES)}
+    if not written:
+        return []
+    old: list[str] = []
+    kept: list[str] = []
+    for stage, plan in written.items():
+        set_back = NO_COLUMNS.union(*set(plan.written.values()))
+        for name in _stamps(stage):
+            if name in set_back or plan.outcomes[Outcome.INSERTED_BACK]:
+                old.append(f"{stage.table.name}.{name}")
+            elif plan.written and name not in left_to_triggers[stage]:
+                kept.append(f"{stage.table.name}.{name}")
+    details = [f"{what}: {_listed(names)}" for what, names in (("set back", old), ("unchanged", kept)) if names]
+    named = f" ({'; '.join(details)})" if details else ""
+    note = (
+        f"the application does not see this write: its own history gets no entry, and its own time stamps do not "
+        f"advance{named}. Exports and caches that rely on them can keep the wrong values"
+    )
+    return [note]
+
+
+def _stamps(stage: Stage) -> list[str]:
+    """Return the time and number columns whose names suggest a mark of the last change, such as ``updated_at``.
+
+    Columns that the table's triggers mention are omitted, and so are those that name an author.
+    """
+    triggers = " ".join(" ".join([each.source, *each.arguments]) for each in stage.table.triggers).lower()
+    return [
+        name
+        for name in stage.writable
+        if stage.table.columns[name].category in "DN" and _STAMP_NAME.search(name)
+        if not (_AUTHOR_NAME.search(name) or name.lower() in triggers)
+    ]
+
+
+def _listed(names: list[str]) -> str:
+    """Join the first three column names for a note, and add how many more there are."""
+    more = f" and {len(names) - _NAMED_COLUMNS} more" if len(names) > _NAMED_COLUMNS else ""
+    return ", ".join(names[:_NAMED_COLUMNS]) + more

@@ -30,8 +30,7 @@ from threefold.features.undo.merge import (
 )
 from threefold.features.undo.results import Outcome
 from threefold.features.undo.write import statements
-from threefold.features.undo.write.live_rows import LiveRows, old_values
-from threefold.features.undo.write.relatives import deleted_relatives, references, related
+from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives, old_values, references, related
 from threefold.features.undo.write.stage import Stage, among
 from threefold.features.undo.write.triggers import TriggerEffects
 

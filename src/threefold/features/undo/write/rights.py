@@ -7,8 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
-from threefold.features.undo.role_login import LacksPrivileges
-from threefold.features.undo.session import Session
+from threefold.features.undo.session import LacksPrivileges, Session
 from threefold.features.undo.tables import Table
 from threefold.kernel.output.sql_text import identifier
 

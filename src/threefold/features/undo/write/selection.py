@@ -11,9 +11,8 @@ from threefold.features.undo.rules import ApplicationRules
 from threefold.features.undo.session import Session
 from threefold.features.undo.tables import Table
 from threefold.features.undo.write import statements
-from threefold.features.undo.write.live_rows import LiveRows
+from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives
 from threefold.features.undo.write.moved_keys import has_moved_parent
-from threefold.features.undo.write.relatives import deleted_relatives
 from threefold.features.undo.write.stage import Stage, among
 from threefold.kernel.errors import BadInput
 

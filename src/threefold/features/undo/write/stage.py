@@ -12,8 +12,7 @@ from dataclasses import dataclass, field
 from itertools import permutations
 
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
-from threefold.features.undo.order import parents_first, reachable
-from threefold.features.undo.tables import ForeignKey, Table
+from threefold.features.undo.tables import ForeignKey, Table, parents_first, reachable
 from threefold.features.undo.write.trigger_source import returns_after
 
 
@@ -34,7 +33,7 @@ class Stage:
     unchosen: set[int] = field(default_factory=set)  # not written: `left_out`, erased, or `back`
     left_out: set[int] = field(default_factory=set)  # not chosen by the user, and not erased
     erased: set[int] = field(default_factory=set)
-    back: set[int] = field(default_factory=set)  # rows that are already as before (locating.py)
+    back: set[int] = field(default_factory=set)  # rows that are already as before (preparation.py)
     gone: set[int] = field(default_factory=set)  # updated rows that were deleted since; another may get their key
     reassigned: dict[str, set[int]] = field(
         default_factory=dict

@@ -11,21 +11,17 @@ from typing import Final
 import psycopg
 from psycopg import errors
 
+from threefold.features.undo.audit_trail import AuditFile
 from threefold.features.undo.merge import UPDATED
 from threefold.features.undo.results import AuditEntry, Author, Outcome, WriteReport
-from threefold.features.undo.role_login import NeedsLogin
 from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import Session, error_text
+from threefold.features.undo.session import NeedsLogin, Session, error_text
 from threefold.features.undo.summary import summary_of_write
-from threefold.features.undo.write.application_notes import application_notes
 from threefold.features.undo.write.apply import MergeResult, merge
-from threefold.features.undo.write.audit import AuditFile
-from threefold.features.undo.write.gone_files import GoneFiles
-from threefold.features.undo.write.left_out import left_out
+from threefold.features.undo.write.gone_files import GoneFiles, Returned, references_before
 from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.preparation import Prepared, Scope, prepare
-from threefold.features.undo.write.report import table_report
-from threefold.features.undo.write.returned_files import Returned, references_before
+from threefold.features.undo.write.report import application_notes, left_out, table_report
 from threefold.features.undo.write.sequences import advance_sequences, sequence_notes
 from threefold.features.undo.write.side_effects import unplanned_notes
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable

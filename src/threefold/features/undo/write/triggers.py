@@ -28,8 +28,7 @@ from threefold.features.undo.merge import (
     with_state,
 )
 from threefold.features.undo.write import statements
-from threefold.features.undo.write.live_rows import Action, LiveRows, old_values
-from threefold.features.undo.write.relatives import related
+from threefold.features.undo.write.live_rows import Action, LiveRows, old_values, related
 from threefold.features.undo.write.side_effects import row_statistics
 from threefold.features.undo.write.stage import Batch, Stage
 from threefold.features.undo.write.trigger_source import inserts_into, written_columns
