@@ -1,18 +1,16 @@
-"""The one interface through which the included CRM joins Threefold. No other module names the CRM's package.
+"""The one interface through which the included CRM joins Threefold. No other module imports the CRM's package.
 
-The package may be absent, as in the image without the CRM. The settings still accept [crm] then, so that the protection
-and a recovery work with the same file. The package is found by its name and not by an entry point, because reading the
-metadata of all distributions would delay every command.
+The package may be absent, as in the image without the CRM (kernel/installation.py). The settings still accept [crm]
+then, so that the protection and a recovery work with the same file.
 """
 
 from __future__ import annotations
 
 from functools import cache
-from importlib.util import find_spec
 from pkgutil import resolve_name
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
-from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import CRM_PACKAGE, has_crm, require_crm
 
 if TYPE_CHECKING:  # the help loads this module, and must stay fast
     from collections.abc import Mapping
@@ -25,10 +23,6 @@ if TYPE_CHECKING:  # the help loads this module, and must stay fast
     from threefold.features.undo.session import Session
     from threefold.protect.applications.known_applications import Preset
     from threefold.settings.components import Components
-    from threefold.settings.sections.sections import Settings
-
-_PACKAGE: Final = "threefold_crm"
-INSTALL_HINT: Final = "use an installation with the CRM: `pip install .`, or the image that is built without CRM=no"
 
 
 class CrmPlugin(Protocol):
@@ -58,19 +52,10 @@ class CrmPlugin(Protocol):
 @cache
 def installed_crm() -> CrmPlugin | None:
     """Return the CRM's side of the interface, or None if its package is not installed."""
-    found = find_spec(_PACKAGE)
-    is_installed = found is not None and found.origin is not None  # a folder that is left behind has no origin
-    return cast("CrmPlugin", resolve_name(f"{_PACKAGE}.plugin:PLUGIN")) if is_installed else None
+    return cast("CrmPlugin", resolve_name(f"{CRM_PACKAGE}.plugin:PLUGIN")) if has_crm() else None
 
 
 def required_crm(purpose: str, alternative: str = "") -> CrmPlugin:
     """Return the CRM's side of the interface, or raise BadInput, which says that ``purpose`` needs it."""
-    if (crm := installed_crm()) is None:
-        hint = f"{alternative}, or {INSTALL_HINT}" if alternative else INSTALL_HINT
-        raise BadInput(f"{purpose} needs the included CRM, which is not installed", hint=hint)
-    return crm
-
-
-def runs_crm(settings: Settings) -> bool:
-    """Return whether the settings ask for the included CRM, and this installation can run it."""
-    return settings.crm is not None and installed_crm() is not None
+    require_crm(purpose, alternative)
+    return cast("CrmPlugin", installed_crm())

@@ -10,9 +10,14 @@ from __future__ import annotations
 import os
 import sys
 from enum import StrEnum
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.errors import BadInput
+
+CRM_PACKAGE: Final = "threefold_crm"
+CRM_INSTALL_HINT: Final = "use an installation with the CRM: `pip install .`, or the image that is built without CRM=no"
 DEBIAN_HOME: Final = Path("/usr/lib/threefold")
 TARGETS_VARIABLE: Final = "THREEFOLD_METRICS_TARGETS"  # each unit sets it to its state folder with this suffix:
 TARGETS_SUFFIX: Final = "-metrics"
@@ -123,3 +128,19 @@ def how_to_get(kind: Kind, version: str) -> str:
             "Keep a copy away from this site; `make package` builds it from Threefold's source."
         )
     return f"Python 3.11 or newer, and the source of Threefold {version} or newer. Keep a copy away from this site."
+
+
+def has_crm() -> bool:
+    """Find out whether the included CRM is installed.
+
+    Its package is found by name: reading the entry points of all distributions would delay every command.
+    """
+    found = find_spec(CRM_PACKAGE)
+    return found is not None and found.origin is not None  # a folder that is left behind has no origin
+
+
+def require_crm(purpose: str, alternative: str = "") -> None:
+    """Raise BadInput, which says that ``purpose`` needs the included CRM, unless that is installed."""
+    if not has_crm():
+        hint = f"{alternative}, or {CRM_INSTALL_HINT}" if alternative else CRM_INSTALL_HINT
+        raise BadInput(f"{purpose} needs the included CRM, which is not installed", hint=hint)

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import tomlkit
 
+from threefold.features.plan.plan_wiring import link_of
 from threefold.host.init.create import create_home, random_ports
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
+from threefold.settings.components import open_parts
 from threefold_crm.demo.incident_day import IncidentDay
 from threefold_crm.demo.incident_staff import PlanPages, Staff
 from threefold_crm.demo.mail_server import MailServer, mail_server
@@ -52,7 +54,9 @@ async def _morning(demo: TwoSites, telephone: TelephoneSystem, mail: MailServer)
     )
     staff = Staff(demo.customers.url, await start_sites(demo), demo.clock)
     await demo.stack.start_plan()
-    day = IncidentDay(demo, staff, PlanPages(await demo.stack.plan_link()), telephone, mail)
+    async with open_parts(demo.stack.home.settings) as parts:
+        link = await link_of(parts)
+    day = IncidentDay(demo, staff, PlanPages(link), telephone, mail)
     await day.work_as_usual()
     demo.narrator.act(
         2,

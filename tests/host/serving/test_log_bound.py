@@ -150,7 +150,7 @@ async def test_frequent_scheduled_snapshots_cause_no_pause():
 async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeypatch, tmp_path):
     monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 190 * 10**6)
     parts = SimpleNamespace(settings=SimpleNamespace(snapshot=Snapshot(max_memory="200MB")))
-    reason = await log_bound_access.SnapshotAccess(parts, ["touch", tmp_path / "started"]).take()
+    reason = await log_bound_access.SnapshotAccess(parts, ["touch", tmp_path / "started"], AsyncMock()).take()
     assert "it needs 200 MB of memory" in reason
     assert not (tmp_path / "started").exists()
 
@@ -159,7 +159,7 @@ async def test_a_generous_max_memory_prevents_no_snapshot(monkeypatch):
     monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 700 * 10**6)
     monkeypatch.setattr(log_bound_access, "run_at_low_priority", AsyncMock(return_value=""))
     parts = SimpleNamespace(settings=SimpleNamespace(snapshot=Snapshot(max_memory="1GB")))
-    assert await log_bound_access.SnapshotAccess(parts, []).take() == ""
+    assert await log_bound_access.SnapshotAccess(parts, [], AsyncMock()).take() == ""
 
 
 async def test_slow_snapshots_run_for_a_fifth_of_the_time():

@@ -24,8 +24,8 @@ from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
 from tests.support.waiting import TimedOut
 from threefold.features.failover.agent_beacon import AgentStatus, read_agent
-from threefold.features.failover.switching.files_agents import stop_agent
 from threefold.features.failover.switching.steps import Switch
+from threefold.host.up.shutdown import stop_agent
 from threefold.postgres.server.process import Server
 from threefold.settings.components import journal_of
 

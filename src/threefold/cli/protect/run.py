@@ -13,6 +13,7 @@ from threefold.cli.protect.options import ProtectOptions
 from threefold.cli.shared.systems import serve_systems
 from threefold.features.cost.price_table import terms_of
 from threefold.features.desk.desk_feeder import DeskFeeder
+from threefold.features.drill.reports.stored import StoredReports
 from threefold.features.failover.failover_checks import overdue_of
 from threefold.features.patroni.store_source import serve_catch_up
 from threefold.health.alerts.last_alert import LastAlert
@@ -43,6 +44,7 @@ from threefold.protect.leader.snapshot_process import run_at_low_priority
 from threefold.protect.leader.stream import Durability
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.reports.leader_feed import LeaderFeed
+from threefold.recover.estimate.estimate import Rates
 from threefold.settings.components import (
     Components,
     active_site_reader,
@@ -92,7 +94,12 @@ def snapshot_command(config: Path, source: str = "primary") -> tuple[str, ...]:
 
 def _snapshot_tasks(parts: Components, feed: LeaderFeed, config: Path, turn: asyncio.Lock) -> dict[str, StartTask]:
     """Create the tasks that take a snapshot after a loss, and for [snapshot] max_replay. They may read a standby."""
-    access = SnapshotAccess(parts, snapshot_command(config, "auto"))
+
+    async def measured_rates() -> Rates:
+        history = await StoredReports(parts.stores, parts.keyring, parts.clock).history()
+        return history.rates
+
+    access = SnapshotAccess(parts, snapshot_command(config, "auto"), measured_rates)
     tasks: dict[str, StartTask] = {"the replacement of lost data": DatabaseHealer(feed, access, turn).run}
     if (limit_s := parts.settings.snapshot.max_replay_s) is not None:
         tasks["the bound on the log"] = LogBound(limit_s, feed, access, turn, parts.clock, log_event).run

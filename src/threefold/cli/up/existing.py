@@ -33,7 +33,6 @@ from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import Installer, missing_lines
 from threefold.cli.up.shrink import Shrinker
 from threefold.cli.up.stopped import stop_report
-from threefold.features.crm_plugin import runs_crm
 from threefold.health.checks import site_stores
 from threefold.health.checks.subjects import OF_A_STORE
 from threefold.health.requirements.cluster_rules import SLOT
@@ -366,7 +365,7 @@ class ExistingPrimarySteps:
         await start_agents(stack, self._given.agent or (), self.reports)
         if settings.source is not None:
             await stack.keep(SOURCE, [SOURCE, "run"], self.reports)
-        if runs_crm(settings):
+        if settings.runs_crm:
             await stack.keep(CRM, [CRM, "serve"], self.reports)
         await stack.start_alerts(self.reports)
         await UpConsole(stack, self._output).start()

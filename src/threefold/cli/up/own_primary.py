@@ -21,7 +21,6 @@ from threefold.cli.up.foreground import renew_sheet
 from threefold.cli.up.production import ProductionCheck
 from threefold.cli.up.report import measure, state_lines
 from threefold.cli.up.services import missing_lines
-from threefold.features.crm_plugin import runs_crm
 from threefold.health.rules.cause_words import plain
 from threefold.health.status.setup_list import SetupItem, setup_list
 from threefold.health.status.system_status import SystemStatus
@@ -114,7 +113,7 @@ class OwnPrimary:
         console = UpConsole(stack, output)
         links = await console.facts()
         port = stack.primary.place.port
-        crm = home.settings.crm if runs_crm(home.settings) else None
+        crm = home.settings.crm if home.settings.runs_crm else None
         status = await _status(home) if self.lists_setup else None
         setup = setup_list(home.settings, status.protection if status else None) if self.lists_setup else []
         facts = {
@@ -179,7 +178,7 @@ def _after_the_primary(stack: Stack) -> str:
 async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
     """Start the CRM, with a sample company if it is empty. Returns new links that enrol devices, and their users."""
     home = stack.home
-    if not runs_crm(home.settings):
+    if not home.settings.runs_crm:
         return {}
     if home.settings.desk.here:
         output.note("starting the emergency desk")
@@ -207,7 +206,7 @@ def quoted(path: Path) -> str:
 
 def _crm_lines(home: Home, people: dict[str, Any]) -> list[str]:
     crm = home.settings.crm
-    if crm is None or not runs_crm(home.settings):
+    if crm is None or not home.settings.runs_crm:
         return []
     if home.settings.desk.here:
         return desk_lines(home, crm.public_url, people)

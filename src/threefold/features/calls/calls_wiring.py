@@ -70,7 +70,7 @@ def spool_folders(settings: Settings) -> list[Path]:
 
     The first is next to the settings, the second in the user's state folder.
     """
-    beside = settings.path(Path(f"{settings.system.name}-calls-not-logged"))
+    beside = settings.calls_spool
     state = Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))  # noqa: PTH111 - never raises
     return [beside, state / "threefold" / f"{beside.name}-{sha256(os.fsencode(beside)).hexdigest()[:8]}"]
 

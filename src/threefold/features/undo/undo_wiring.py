@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.features.crm_plugin import INSTALL_HINT, installed_crm
+from threefold.features.crm_plugin import installed_crm
 from threefold.features.undo.live_database import audit_trail, live_database
 from threefold.features.undo.past.provider import Past
 from threefold.features.undo.rules import ApplicationRules
@@ -17,6 +17,7 @@ from threefold.features.undo.service import RecordsService
 from threefold.features.undo.session import RoleLogin, Session
 from threefold.features.undo.write.transaction import Timeouts
 from threefold.kernel.errors import Refused
+from threefold.kernel.installation import CRM_INSTALL_HINT
 from threefold.protect.files.wiring.referenced_sets import live_sets
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
@@ -59,7 +60,7 @@ async def _rules_for(parts: Components, session: Session) -> ApplicationRules:
     if await session.value(_HAS_ERASURES):
         raise Refused(
             "this database belongs to the included CRM, whose rules for erased customers are not installed",
-            hint=INSTALL_HINT,
+            hint=CRM_INSTALL_HINT,
         )
     return ApplicationRules()
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.features.drill.reports.stored import StoredReports
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.memory import room_in_limits
 from threefold.kernel.machine.snapshot_memory import USUAL_BYTES
@@ -24,17 +23,20 @@ _MAX_NEEDED_BYTES: Final = 400 * 10**6  # a generous max_memory does not make a 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotAccess:
-    """Reads and takes the snapshots of one system. ``command`` takes one, and prints JSON."""
+    """Reads and takes the snapshots of one system.
+
+    ``command`` takes one, and prints JSON. ``measured_rates`` reads those of the last passed drill.
+    """
 
     parts: Components
     command: Sequence[str]
+    measured_rates: Callable[[], Awaitable[Rates]]
 
     async def read(self) -> tuple[Sequence[Summary], Rates]:
         """Read the snapshots, and the rates of the last passed drill. Raises ThreefoldError."""
         parts = self.parts
         catalogue = await Vault(parts.stores, parts.keyring, parts.clock).catalogue()
-        history = await StoredReports(parts.stores, parts.keyring, parts.clock).history()
-        return catalogue.summaries, history.rates
+        return catalogue.summaries, await self.measured_rates()
 
     async def is_running(self) -> bool:
         """Ask the primary whether any process takes a snapshot. One that reads a standby is connected to it too."""

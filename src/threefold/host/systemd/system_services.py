@@ -11,8 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.features.calls.calls_wiring import spool_folders
-from threefold.features.crm_plugin import required_crm, runs_crm
 from threefold.host.systemd.roles import SHARED_ROLES, Role, service_name
 from threefold.host.systemd.system_settings import VARIABLES_FILE, SystemSettings, check_shared_environment
 from threefold.host.systemd.units import STORE_PORT, Schedule, Service
@@ -23,6 +21,7 @@ from threefold.host.up.schedule import JOBS, Job
 from threefold.host.up.up_lock import AS_SERVICE, OWN_GUARD
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Fenced
+from threefold.kernel.installation import require_crm
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.protect.guard.guard_wiring import guard_folder
@@ -116,8 +115,8 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
         Role.STORES: Home(settings.folder, settings).local_stores
         and (system.in_folder or not ownership_of(settings).has_password),
         Role.SOURCE: settings.source,
-        Role.CRM: runs_crm(settings),
-        Role.RECORDS: runs_crm(settings) and settings.crm and settings.crm.records_url,
+        Role.CRM: settings.runs_crm,
+        Role.RECORDS: settings.runs_crm and settings.crm and settings.crm.records_url,
         Role.PLAN: "plan" in settings.model_fields_set,
     }
     always = Role.PROTECT, Role.CONSOLE, *map(Role, JOBS)
@@ -327,7 +326,7 @@ def _crm(service: Service, system: SystemSettings) -> Service:
     crm = system.settings.crm
     if crm is None:
         raise _missing(system, Role.CRM, "[crm]")
-    required_crm("this service")
+    require_crm("this service")
     return replace(
         service,
         folders=(system.path(crm.mail.journal),) if crm.mail.smtp_server else (),
@@ -355,7 +354,7 @@ def _plan(service: Service, system: SystemSettings, settings: Settings) -> Servi
     return replace(
         service,
         reads=(*service.reads, *tls_files),
-        folders=tuple(spool_folders(settings)[:1]) if "calls" in settings.model_fields_set else (),
+        folders=(settings.calls_spool,) if "calls" in settings.model_fields_set else (),
         port=int(settings.plan.listen.rpartition(":")[2]),
     )
 

@@ -12,7 +12,6 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, Protocol
 
-from threefold.features.crm_plugin import INSTALL_HINT, runs_crm
 from threefold.health.status.setup_list import SetupItem
 from threefold.host.up.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.host.up.restarts import RestartCallbacks, beside
@@ -21,6 +20,7 @@ from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import up_is_service
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold.kernel.installation import CRM_INSTALL_HINT
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -71,9 +71,9 @@ async def bring_up(
     if new_store is not None:  # only now: a recovery must not read an empty store
         await _begin_store(stack, new_store, reports)
     settings = stack.home.settings
-    if settings.crm is not None and not runs_crm(settings):
+    if settings.crm is not None and not settings.runs_crm:
         reports.warn(
-            f"the settings have [crm], but the CRM is not installed, so it is not started (hint: {INSTALL_HINT})"
+            f"the settings have [crm], but the CRM is not installed, so it is not started (hint: {CRM_INSTALL_HINT})"
         )
     SetUpMark(stack.home.folder, SystemClock()).begin()
     await primary.protect(stack)

@@ -13,7 +13,6 @@ from typing import Final
 
 import psycopg
 
-from threefold.features.crm_plugin import runs_crm
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
 from threefold.host.up.primary import Place, places_of
 from threefold.host.up.restarts import RestartCallbacks, report
@@ -71,5 +70,5 @@ async def _adopt(stack: Stack, place: Place, reports: RestartCallbacks) -> int |
 
 
 async def _keep_crm(stack: Stack, reports: RestartCallbacks) -> None:
-    if runs_crm(stack.home.settings):
+    if stack.home.settings.runs_crm:
         await stack.keep(CRM, [CRM, "serve"], reports)

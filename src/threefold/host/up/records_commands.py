@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from threefold.features.crm_plugin import runs_crm
 from threefold.postgres.conninfo import database_name
 from threefold.settings.sections.sections import Settings
 
 
 def api_database(settings: Settings) -> str | None:
     """The database of the records API, which the console serves for the CRM. None without a CRM or a token."""
-    is_served = runs_crm(settings) and settings.records_token is not None
+    is_served = settings.runs_crm and settings.records_token is not None
     return database_name(settings.crm.dsn) if settings.crm and is_served else None
 
 

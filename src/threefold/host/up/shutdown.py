@@ -21,6 +21,7 @@ import psutil
 from threefold.host.up.up_lock import is_free, read_holder
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.disk.spare_files import SpareFiles
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.pid_file import read_pid_file
@@ -68,6 +69,18 @@ def servers(folder: Path, standby: Path | None = None) -> list[RunningServer]:
 def switched_agents(*data_dirs: Path) -> list[Path]:
     """The lock files, with their process ids, of the files agents that a switch started at these sites."""
     return [lock for each in data_dirs for lock in each.with_name(f"{each.name}.files").glob("*.lock")]
+
+
+def stop_agent(lock: Path) -> None:
+    """Ask the files agent that holds ``lock`` to end.
+
+    In a container, the process id in the lock file may belong to another process, so the command line is checked first.
+    """
+    if is_locked(lock):
+        with suppress(psutil.Error, OSError, ValueError):
+            process = psutil.Process(int(lock.read_text()))
+            if {"threefold", "files", "run"} <= set(process.cmdline()):
+                process.terminate()
 
 
 def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] = lambda _: None) -> list[str]:

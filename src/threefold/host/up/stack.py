@@ -15,9 +15,6 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from threefold.features.crm_plugin import runs_crm
-from threefold.features.failover.switching.files_agents import stop_agent
-from threefold.features.plan.plan_wiring import link_of
 from threefold.host.up import lost_primary
 from threefold.host.up.file_agents import local_agents
 from threefold.host.up.leftovers import refuse_if_running
@@ -28,7 +25,7 @@ from threefold.host.up.processes import OnLine, accepts_connections, refuse_if_i
 from threefold.host.up.records_commands import api_database, watches
 from threefold.host.up.restarts import RestartCallbacks, report
 from threefold.host.up.servers import ALERTS, CONSOLE, CRM, FILES, PLAN, PROTECT, LocalStore, Servers
-from threefold.host.up.shutdown import switched_agents
+from threefold.host.up.shutdown import stop_agent, switched_agents
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import Refused, Unavailable
@@ -39,7 +36,7 @@ from threefold.protect.guard.guard_wiring import guard_files
 from threefold.recover.files.file_sets import only_files_remain
 from threefold.recover.folder.destination import refuse_running
 from threefold.recover.plan.targets import Latest
-from threefold.settings.components import agent_lock, open_parts
+from threefold.settings.components import agent_lock
 from threefold.settings.home import Home
 from threefold.settings.sections.store import Store
 from threefold.storage.server.serve import create_bucket
@@ -235,7 +232,7 @@ class Stack(Servers):
         ``environment`` overrides settings, such as the address of a recovered database.
         """
         crm = self.home.settings.crm
-        if crm is None or not runs_crm(self.home.settings):
+        if crm is None or not self.home.settings.runs_crm:
             return
         refuse_if_in_use(crm.listen, "the CRM")
         child = await self._start(CRM, [CRM, "serve", "--config", str(self.home.config)], environment)
@@ -281,11 +278,6 @@ class Stack(Servers):
         refuse_if_in_use(address, "the plan's server")
         child = await self._start(PLAN, [PLAN, "serve", "--config", str(self.home.config)])
         await wait_until_ready(accepts_connections(address), child, f"it served {address}", within=_CRM_TIMEOUT_S)
-
-    async def plan_link(self) -> str:
-        """The secret link to the plan's pages. Raises Unavailable."""
-        async with open_parts(self.home.settings) as parts:
-            return await link_of(parts)
 
     async def _status(self) -> dict[str, Any]:
         """Run `threefold status`, and again if it got no answer: stores that have just started can miss its timeout."""

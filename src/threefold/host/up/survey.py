@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from threefold.features.crm_plugin import runs_crm
 from threefold.host.init.ports import localhost_problem, port_problem
 from threefold.host.up.preflight import Listener, Obstacle, port_obstacles, running_obstacle
 from threefold.host.up.records_commands import api_database
@@ -60,7 +59,7 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
         addresses.append(("primary", f"127.0.0.1:{home.primary_port}", "port in [system] dsn"))
     if standby_folder(home) is not None:
         addresses.append(("standby's PostgreSQL", settings.recovery.listen, "listen in [recovery]"))
-    if settings.crm and runs_crm(settings):
+    if settings.crm and settings.runs_crm:
         addresses.append(("crm", settings.crm.listen, "listen and public_url in [crm]"))
     if api_database(settings):
         addresses.append(("records", settings.records_listen, "records_url in [crm]"))
@@ -83,7 +82,7 @@ def _folders(home: Home, new_store: str | None) -> Iterator[Obstacle]:
         if store.name != new_store and home.has_storage(store.name)
     ]
     needed += (
-        [home.settings.path(home.settings.crm.erasures).parent] if home.settings.crm and runs_crm(home.settings) else []
+        [home.settings.path(home.settings.crm.erasures).parent] if home.settings.crm and home.settings.runs_crm else []
     )
     for folder in needed:
         # A missing folder will be created, so the nearest existing parent has to be writable.
@@ -98,7 +97,7 @@ def _files(home: Home, *, stores_only: bool) -> Iterator[Obstacle]:
     """The stores need no key, and hold its copies. So only a new log needs the wrapped key, as in a trial."""
     settings = home.settings
     references: list[str | None] = [each for store in settings.store for each in store.references.values()]
-    references += [settings.system.password, settings.crm.password if settings.crm and runs_crm(settings) else None]
+    references += [settings.system.password, settings.crm.password if settings.crm and settings.runs_crm else None]
     references.append(settings.records_token if api_database(settings) else None)
     if home.owns_primary:
         references += [local_files.reference(local_files.POSTGRES_PASSWORD), settings.keys.wrapped]

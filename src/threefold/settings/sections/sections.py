@@ -30,6 +30,7 @@ from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, Settings
 from threefold.kernel import local_files
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import has_crm
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
@@ -320,6 +321,16 @@ class Settings(_File):
     def files_standbys(self) -> tuple[str, ...]:
         """The standby names of the files agents that commits are meant to wait for. A managed source cannot wait."""
         return () if self.source else waiting_standbys(self.files)
+
+    @property
+    def calls_spool(self) -> Path:
+        """The folder for the records of call switches that the stores have not taken."""
+        return self.path(Path(f"{self.system.name}-calls-not-logged"))
+
+    @property
+    def runs_crm(self) -> bool:
+        """Whether the settings ask for the included CRM, and this installation can run it."""
+        return self.crm is not None and has_crm()
 
     @property
     def records_token(self) -> str | None:

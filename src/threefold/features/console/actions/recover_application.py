@@ -27,7 +27,6 @@ from threefold.features.console.planned_recovery import (
     target_words,
 )
 from threefold.features.console.visit import Visit
-from threefold.features.crm_plugin import runs_crm
 from threefold.features.failover.switch_host import why_no_primary_here
 from threefold.host.init.own_folders import own_parent
 from threefold.host.init.service_state import production_dir, service_state_dir
@@ -222,7 +221,7 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
             "to": to,
             "may_follow": may_follow,
             "files": "later" * later,
-            "crm": command_text(["crm", "serve"], str(visit.system.config.absolute())) if runs_crm(settings) else "",
+            "crm": command_text(["crm", "serve"], str(visit.system.config.absolute())) if settings.runs_crm else "",
         },
     )
 

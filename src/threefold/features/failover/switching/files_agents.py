@@ -10,14 +10,11 @@ import errno
 import os
 import subprocess
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
 from math import inf
-from pathlib import Path
 from typing import Final
 
-import psutil
-
+from threefold.host.up.shutdown import stop_agent
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.file_lock import is_locked, try_lock
 from threefold.kernel.process.child_process import start_child
@@ -64,18 +61,6 @@ class FilesAgents:
             stop_agent(program.lock)
             if name in self._children and self._children[name].poll() is not None:
                 del self._children[name]
-
-
-def stop_agent(lock: Path) -> None:
-    """Ask the files agent that holds ``lock`` to end.
-
-    In a container, the process id in the lock file may belong to another process, so the command line is checked first.
-    """
-    if is_locked(lock):
-        with suppress(psutil.Error, OSError, ValueError):
-            process = psutil.Process(int(lock.read_text()))
-            if {"threefold", "files", "run"} <= set(process.cmdline()):
-                process.terminate()
 
 
 def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
