@@ -1,7 +1,7 @@
 """Keeps the names working by which installed units and running processes start a module that has moved.
 
 An upgrade replaces the files below units and processes of an earlier release, which go on running ``python -m NAME``.
-New units use the same names, so that they also start after a return to that release.
+This build starts them by the same names, so that they also start after a return to that release.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 PROGRAMS = {
     "threefold.service.backoff": "threefold.host.systemd.backoff",
     "threefold.service.local_store": "threefold.host.systemd.local_store",
+    "threefold.service.trial": "threefold.host.systemd.trial",
+    "threefold.supervisor.watcher": "threefold.host.up.watcher",
     "threefold.console.jobs.runner": "threefold.features.console.jobs.runner",
     "threefold.operations.monitoring.phone_sender": "threefold.health.alerts.phone_sender",
 }

@@ -95,7 +95,7 @@ def run_trial(services: Sequence[Service], runtime: Runtime, *arguments: str) ->
     variables = {"HOME": str(Path(f"~{runtime.user}").expanduser()), **service.environment}
     for file in service.environment_files:
         variables |= read_variables(file, for_systemd=True)
-    command = [str(runtime.python), "-P", "-m", "threefold.host.systemd.trial", *arguments]
+    command = [str(runtime.python), "-P", "-m", "threefold.service.trial", *arguments]
     return _failure(command, find_account(runtime.user), variables)
 
 

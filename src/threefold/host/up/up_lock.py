@@ -97,7 +97,7 @@ def _write(lock: int, content: bytes) -> None:
 @contextmanager
 def _watched(folder: Path, lock: int) -> Iterator[HeldLock]:
     watcher = start_child(
-        (*_AFTER_END_OF_INPUT, *python_command("threefold.host.up.watcher", str(folder))),
+        (*_AFTER_END_OF_INPUT, *python_command("threefold.supervisor.watcher", str(folder))),
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
