@@ -79,7 +79,7 @@ class FilesOutcome:
         ]
 
     def next_steps(self, settings: Settings, superuser: str = "postgres", *, managed: bool = False) -> list[str]:
-        """What protects the files of a server that replaces the old one. ``managed``: managed.py says the rest."""
+        """What protects the files of a server that replaces the old one. ``managed``: by a cluster manager."""
         placed = [each for each in self.sets if each.into and not each.error and not each.retired]
         steps = [
             f"Put the files of {each.name} into {escape(shown_path(each.original))}, or point the application and "
