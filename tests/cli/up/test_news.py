@@ -12,7 +12,7 @@ from tests.support.statuses import status_of
 from threefold.cli.shared.output import Output
 from threefold.cli.up.log_printer import LogPrinter
 from threefold.cli.up.news import News
-from threefold.health.monitor.condition import Condition
+from threefold.health.monitor.condition import SystemCondition
 from threefold.health.monitor.state_log import StateLog
 from threefold.health.rules.judgement import Health
 from threefold.health.rules.protection import Assessment, Commits, Protection
@@ -44,7 +44,7 @@ class Up:
     def after(self, status, times=3):
         problems = {each.name: "" if each.answers else f"{each.name} cannot be reached" for each in status.stores}
         for _ in range(times):
-            self.state.observe(Condition(Health(*[status.assessment] * 3), problems))
+            self.state.observe(SystemCondition(Health(*[status.assessment] * 3), problems))
         return self.said()
 
 

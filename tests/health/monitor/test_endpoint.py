@@ -14,8 +14,7 @@ from tests.support.monitoring.scraping import get
 from tests.support.ports import free_port
 from tests.support.waiting import until
 from threefold.health.monitor import endpoint as endpoint_module
-from threefold.health.monitor.address import parse_address
-from threefold.health.monitor.endpoint import TARGETS_VARIABLE, serve_metrics
+from threefold.health.monitor.endpoint import TARGETS_VARIABLE, parse_address, serve_metrics
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.metrics import Histogram, Metric
 
@@ -77,8 +76,8 @@ async def test_a_client_that_sends_nothing_blocks_no_other() -> None:
 async def test_a_dead_process_keeps_its_target_and_its_port(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv(TARGETS_VARIABLE, str(tmp_path))
     first = free_port(3)
-    monkeypatch.setattr("threefold.health.monitor.address.DEFAULT_PORTS", {"protect": first})
-    monkeypatch.setattr("threefold.health.monitor.address.SPARE_PORTS", range(first + 1, first + 3))
+    monkeypatch.setattr("threefold.health.monitor.endpoint.DEFAULT_PORTS", {"protect": first})
+    monkeypatch.setattr("threefold.health.monitor.endpoint.SPARE_PORTS", range(first + 1, first + 3))
     async with serving("crm") as (_, crm), serving("crm") as (_, second):
         pass
     async with serving("shop") as (_, shop):

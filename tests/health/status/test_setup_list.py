@@ -21,7 +21,7 @@ from threefold.health.checks import receivers as receiver_checks
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import degraded
 from threefold.health.status.outside_watch import has_outside_heartbeat, sentinel_hosts
-from threefold.health.status.setup_list import Host, SetupItem, as_running, decide
+from threefold.health.status.setup_list import SetupHost, SetupItem, as_running, decide
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
@@ -33,7 +33,7 @@ CLOUDS = ('url = "s3://a"', 'url = "gs://b"', 'url = "az://c"')
 LOCAL = 'url = "s3://a"\nendpoint = "http://127.0.0.1:910{}"'
 
 
-def _items(folder: Path, host: Host, stores: tuple[str, ...] = CLOUDS, system: str = "") -> dict[str, SetupItem]:
+def _items(folder: Path, host: SetupHost, stores: tuple[str, ...] = CLOUDS, system: str = "") -> dict[str, SetupItem]:
     text = f'[system]\nname = "crm"\ndsn = "host=db"\n{system}\n[keys]\nmaster = "file:key"\n'
     text += "".join(f'[[store]]\nname = "S{number}"\n{each}\n' for number, each in enumerate(stores, 1))
     (config := folder / "threefold.toml").write_text(text)
@@ -41,7 +41,7 @@ def _items(folder: Path, host: Host, stores: tuple[str, ...] = CLOUDS, system: s
 
 
 def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:
-    items = _items(tmp_path, Host())
+    items = _items(tmp_path, SetupHost())
     assert {key: item.done for key, item in items.items()} == {
         "reboot": False,
         "alerts": False,
@@ -56,19 +56,21 @@ def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("host", "done"),
     [
-        (Host(frozenset({"protect"})), True),
-        (Host(frozenset({"guard"})), False),
-        (Host(is_container=True), None),
-        (Host(leader_elsewhere="dr"), None),
+        (SetupHost(frozenset({"protect"})), True),
+        (SetupHost(frozenset({"guard"})), False),
+        (SetupHost(is_container=True), None),
+        (SetupHost(leader_elsewhere="dr"), None),
     ],
 )
-def test_the_start_at_boot_is_unknown_where_it_cannot_be_seen(tmp_path: Path, host: Host, done: bool | None) -> None:
+def test_the_start_at_boot_is_unknown_where_it_cannot_be_seen(
+    tmp_path: Path, host: SetupHost, done: bool | None
+) -> None:
     assert _items(tmp_path, host)["reboot"].done is done
 
 
 def test_a_limit_on_the_wait_needs_the_guard_at_boot(tmp_path: Path) -> None:
     for roles, done in (({"protect"}, False), ({"protect", "guard"}, True)):
-        assert _items(tmp_path, Host(frozenset(roles)), system='max_wait = "30s"')["reboot"].done is done
+        assert _items(tmp_path, SetupHost(frozenset(roles)), system='max_wait = "30s"')["reboot"].done is done
 
 
 @pytest.mark.parametrize(
@@ -80,26 +82,28 @@ def test_a_limit_on_the_wait_needs_the_guard_at_boot(tmp_path: Path) -> None:
     ],
 )
 def test_two_stores_in_one_place_are_not_independent(tmp_path: Path, stores: tuple[str, ...], text: str) -> None:
-    assert text in _items(tmp_path, Host(), stores)["stores"].text
+    assert text in _items(tmp_path, SetupHost(), stores)["stores"].text
 
 
 def test_a_store_that_does_not_answer_is_replaced_before_a_survivor(tmp_path: Path) -> None:
-    _items(tmp_path, Host(), tuple(map(LOCAL.format, (1, 2, 3))))
+    _items(tmp_path, SetupHost(), tuple(map(LOCAL.format, (1, 2, 3))))
     config = tmp_path / "threefold.toml"
     for silent, command in {"": "replace S3", "S2": "replace S2", "S1 S2": "status", "S1 S2 S3": "status"}.items():
-        assert f"store {command}" in decide(load(config), config, Host(), [], None, silent=silent.split())[3].command
+        assert (
+            f"store {command}" in decide(load(config), config, SetupHost(), [], None, silent=silent.split())[3].command
+        )
 
 
 @pytest.mark.parametrize(
     ("host", "receivers", "done"),
     [
-        (Host(), ["phone", "heartbeat"], False),
-        (Host(has_outside_heartbeat=True), ["heartbeat"], True),
-        (Host(has_outside_heartbeat=None), ["heartbeat"], None),
-        (Host(watchers=("far",)), ["phone"], True),
-        (Host(watchers=("far",)), [], False),
-        (Host(watchers=("far",), is_container=True), ["phone"], None),
-        (Host(watchers=None), ["phone"], None),
+        (SetupHost(), ["phone", "heartbeat"], False),
+        (SetupHost(has_outside_heartbeat=True), ["heartbeat"], True),
+        (SetupHost(has_outside_heartbeat=None), ["heartbeat"], None),
+        (SetupHost(watchers=("far",)), ["phone"], True),
+        (SetupHost(watchers=("far",)), [], False),
+        (SetupHost(watchers=("far",), is_container=True), ["phone"], None),
+        (SetupHost(watchers=None), ["phone"], None),
     ],
 )
 def test_the_loss_tells_nobody_until_something_outside_watches(tmp_path, host, receivers, done) -> None:
@@ -111,12 +115,14 @@ def test_the_loss_tells_nobody_until_something_outside_watches(tmp_path, host, r
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.1.1:3001", "[::1]", "0.0.0.0", "OWN", "203.0.113.9"])
 def test_a_heartbeat_on_this_machine_does_not_count(tmp_path: Path, host: str) -> None:
-    _items(tmp_path, Host(), system=f'[alerts]\nheartbeat = "http://{host.replace("OWN", socket.gethostname())}/a"')
+    _items(
+        tmp_path, SetupHost(), system=f'[alerts]\nheartbeat = "http://{host.replace("OWN", socket.gethostname())}/a"'
+    )
     assert has_outside_heartbeat(load(tmp_path / "threefold.toml")) is (host == "203.0.113.9")
 
 
 def test_a_heartbeat_that_the_server_does_not_call_is_no_watch(tmp_path: Path) -> None:
-    host = Host(has_outside_heartbeat=True)
+    host = SetupHost(has_outside_heartbeat=True)
     watch = _items(tmp_path, host)["watch"]
     for section, done in (("[alerts]", None), ("[snapshot]", True)):
         outdated = list(processes._differences("protect", {}, {section: "new"}, load(tmp_path / "threefold.toml")))
@@ -126,7 +132,7 @@ def test_a_heartbeat_that_the_server_does_not_call_is_no_watch(tmp_path: Path) -
 
 
 async def test_only_a_sentinel_that_has_registered_recently_counts(tmp_path: Path) -> None:
-    _items(tmp_path, Host(), system='[alerts]\nphone = "env:PHONE"')
+    _items(tmp_path, SetupHost(), system='[alerts]\nphone = "env:PHONE"')
     stores, keyring, clock = {name: MemoryStore(name) for name in "abc"}, Keyring(b"k" * 32), SystemClock()
     parts = SimpleNamespace(settings=load(tmp_path / "threefold.toml"), stores=stores, keyring=keyring, clock=clock)
     for role, hosts in (("protect", ()), ("sentinel", (socket.gethostname(),))):
@@ -137,7 +143,7 @@ async def test_only_a_sentinel_that_has_registered_recently_counts(tmp_path: Pat
 
 
 def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkeypatch) -> None:
-    _items(tmp_path, Host())
+    _items(tmp_path, SetupHost())
     monkeypatch.setattr(deployment_reader, "_STARTED_AT_BOOT", tmp_path)
     monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: True)
     settings = load(tmp_path / "threefold.toml")
@@ -155,7 +161,7 @@ def test_hints_name_the_way_in_which_this_user_starts_threefold(tmp_path, monkey
 
 
 def test_changed_settings_are_one_cause_with_this_users_restart(tmp_path, monkeypatch) -> None:
-    _items(tmp_path, Host())
+    _items(tmp_path, SetupHost())
     monkeypatch.setattr(deployment_reader, "_STARTED_AT_BOOT", tmp_path)
     monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: True)
     settings, command = load(tmp_path / "threefold.toml"), f"threefold service restart {tmp_path}"
@@ -173,12 +179,12 @@ def test_changed_settings_are_one_cause_with_this_users_restart(tmp_path, monkey
     assert hints() == ["stop `threefold up` and start it again"]
     (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
     assert hints() == [f"run `{command}`"]
-    host = Host(frozenset({"protect"}), has_outside_heartbeat=True, restart=command)
+    host = SetupHost(frozenset({"protect"}), has_outside_heartbeat=True, restart=command)
     assert as_running(_items(tmp_path, host)["watch"], faults(), host, tmp_path).command == command
 
 
 def test_the_restart_of_a_system_without_a_folder_names_it_or_all(tmp_path, monkeypatch) -> None:
-    _items(tmp_path, Host())
+    _items(tmp_path, SetupHost())
     monkeypatch.setattr(deployment_reader, "_STARTED_AT_BOOT", tmp_path)
     monkeypatch.setattr(deployment_reader, "systemd_runs", lambda: True)
     monkeypatch.setenv("THREEFOLD_SYSTEMS_DIR", str(tmp_path))
@@ -189,7 +195,7 @@ def test_the_restart_of_a_system_without_a_folder_names_it_or_all(tmp_path, monk
 
 
 def test_a_message_names_up_in_a_folder_that_up_runs(tmp_path, capsys) -> None:
-    _items(tmp_path, Host())
+    _items(tmp_path, SetupHost())
     (tmp_path / "up.lock").touch()
 
     def command() -> None:

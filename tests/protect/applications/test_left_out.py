@@ -15,8 +15,8 @@ from threefold.health.checks.coverage import OF_SETS, check_sets
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, StoreSeen
 from threefold.health.status.json_form import systems_json
-from threefold.health.status.left_out_files import read_applications
 from threefold.health.status.recent import RecentAnswers
+from threefold.health.status.status_checks import read_applications
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.clock import SystemClock
 from threefold.protect.applications.known_applications import Application, presets

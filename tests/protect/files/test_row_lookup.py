@@ -10,8 +10,8 @@ import pytest
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.storage.files import keeping, memory_set, write_files
 from threefold.health.checks.coverage import survey
-from threefold.health.status.left_out_files import read_applications
 from threefold.health.status.recent import RecentAnswers
+from threefold.health.status.status_checks import read_applications
 from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock

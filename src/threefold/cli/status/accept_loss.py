@@ -10,7 +10,7 @@ from dataclasses import replace
 from rich.markup import escape
 
 from threefold.cli.status.options import StatusOptions
-from threefold.health.status.loss_form import loss_json
+from threefold.health.status.json_form import loss_json
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import sentence
 from threefold.protect.reports.lost_commits import describe

@@ -9,7 +9,7 @@ from threefold.cli.shared.words import table
 from threefold.cli.status.files import COLOURS
 from threefold.health.status import site_words
 from threefold.health.status.system_status import Sites
-from threefold.health.status.wording import Line
+from threefold.health.status.wording import StatusLine
 
 
 def sites_lines(sites: Sites) -> list[Table | str]:
@@ -38,6 +38,6 @@ def _agents_table(sites: Sites) -> Table:
     return rows
 
 
-def _markup(line: Line) -> str:
+def _markup(line: StatusLine) -> str:
     lead = f"[{COLOURS[line.tone]}]{escape(line.lead)}[/]" if line.lead else ""
     return f"{lead} {escape(line.text)}".strip()

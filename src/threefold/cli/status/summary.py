@@ -22,10 +22,9 @@ from threefold.health.rules.cause_words import plain, what_happened, with_one_re
 from threefold.health.rules.causes import ERASED, Event, events_of
 from threefold.health.rules.protection import Assessment
 from threefold.health.status import wording
-from threefold.health.status.possible_loss import loss_sentence, recovery_would_fail
 from threefold.health.status.recovery_outlook import long_log, unsized_sets
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
-from threefold.health.status.wording import Line, Tone
+from threefold.health.status.wording import StatusLine, Tone, loss_sentence, recovery_would_fail
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Origin
 from threefold.kernel.output.notes import Doubt, StoreAway
@@ -190,11 +189,11 @@ def _time_lines(outlook: Outlook | None) -> list[str]:
     basis = "judging by a drill" if is_measured else "at speeds that no drill has measured here"
     lines = [f"It would take {about(outlook.seconds.total)}, {basis}.", *map(escape, unsized_sets(outlook))]
     if outlook.log_too_long:
-        lines += view.markup([Line(Tone.WARNING, lead=long_log(outlook), hint="threefold snapshot")])
+        lines += view.markup([StatusLine(Tone.WARNING, lead=long_log(outlook), hint="threefold snapshot")])
     return lines
 
 
-def _snapshot_lines(whole: SystemStatus, *, with_routine: bool) -> list[Line]:
+def _snapshot_lines(whole: SystemStatus, *, with_routine: bool) -> list[StatusLine]:
     """Name the last snapshot, or what is wrong with the snapshots."""
     points = whole.points
     line, pins = wording.snapshot_line(points), wording.pin_lines(points)
@@ -204,5 +203,5 @@ def _snapshot_lines(whole: SystemStatus, *, with_routine: bool) -> list[Line]:
         return pins  # a cause and the sentence about the loss say so
     if line.tone is not Tone.GOOD:
         return [line, *pins]
-    last = Line(Tone.GOOD, sentence(f"last snapshot {moment(points.catalogue.summaries[-1].stopped)}"))
+    last = StatusLine(Tone.GOOD, sentence(f"last snapshot {moment(points.catalogue.summaries[-1].stopped)}"))
     return [last, *pins] if with_routine else pins

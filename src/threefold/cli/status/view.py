@@ -22,7 +22,7 @@ from threefold.health.status.recovery_outlook import LONG_LOG_HINT, basis, long_
 from threefold.health.status.standing_form import open_fork_text
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.health.status.watcher import Watcher
-from threefold.health.status.wording import Line, Tone
+from threefold.health.status.wording import StatusLine, Tone
 from threefold.kernel.output.finding import Severity
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.host_choice import HostState, Role
@@ -72,11 +72,11 @@ def _outlook_lines(outlook: Outlook | None) -> list[str]:
     lines = [f"A recovery from the stores would take {about(outlook.seconds.total)}:"]
     lines += [f"  {escape(each)}" for each in basis(outlook)]
     if outlook.log_too_long:
-        lines += markup([Line(Tone.WARNING, lead=long_log(outlook), hint=LONG_LOG_HINT)])
+        lines += markup([StatusLine(Tone.WARNING, lead=long_log(outlook), hint=LONG_LOG_HINT)])
     return lines
 
 
-def markup(lines: list[Line]) -> list[str]:
+def markup(lines: list[StatusLine]) -> list[str]:
     result = []
     for line in lines:
         lead = f"[{COLOURS[line.tone]}]{escape(line.lead)}[/]" if line.lead else ""
@@ -88,7 +88,7 @@ def markup(lines: list[Line]) -> list[str]:
 def fork_lines(status: ProtectionStatus) -> list[str]:
     """Warn if a copy of the database may be the original."""
     fork = status.standing.open_fork
-    return markup([Line(Tone.WARNING, lead=open_fork_text(fork), hint=status.standing.fork_hint)]) if fork else []
+    return markup([StatusLine(Tone.WARNING, lead=open_fork_text(fork), hint=status.standing.fork_hint)]) if fork else []
 
 
 def title(status: ProtectionStatus) -> str:

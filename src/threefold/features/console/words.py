@@ -10,7 +10,7 @@ import re
 from typing import Final, NamedTuple
 
 from threefold.features.failover.switching.steps import StepKind
-from threefold.health.status.wording import Line
+from threefold.health.status.wording import StatusLine
 
 
 class Term(NamedTuple):
@@ -84,6 +84,6 @@ def uncommon_terms(text: str) -> list[Term]:
     return [each for each in TERMS if not each.common and re.search(each.pattern, text, re.IGNORECASE)]
 
 
-def store_words(state: Line) -> str:
+def store_words(state: StatusLine) -> str:
     """Say the state of a store (`wording.store_state`) by what the store does."""
     return _STORE_STATES.get(state.lead, state.lead)

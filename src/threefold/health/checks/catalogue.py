@@ -101,7 +101,7 @@ def _of_primary(context: Context) -> list[Check]:
 
 
 def _of_files(context: Context) -> list[Check]:
-    """`threefold status` looks for these gaps too, with less time (health/status/left_out_files.py)."""
+    """`threefold status` looks for these gaps too, with less time (health/status/status_checks.py)."""
     refresh_s = _at_most(5 * _MINUTE_S, context)
     return [
         Check(

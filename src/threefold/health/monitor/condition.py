@@ -16,7 +16,7 @@ _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class SystemCondition:
     """The health of a system as the monitoring sees it at one moment.
 
     ``store_problems`` says for each store why it does not count for commits, or "". It is None if that is unknown.
@@ -53,7 +53,7 @@ def condition_of(
     upgrade: str = "",
     failure: WorkFailure | None = None,
     around: Surroundings | None = None,
-) -> Condition:
+) -> SystemCondition:
     """Judge the system's health from the leader's latest status and the surrounding facts.
 
     ``snapshots`` is their number, or None if it is unknown. For ``upgrade``, see `assess`. ``failure`` replaces a
@@ -61,10 +61,10 @@ def condition_of(
     """
     around, status = around or Surroundings(), feed.current(now)
     if feed.not_production is not None:  # the leader's status is that of another server
-        return Condition(judge(Core(Commits(None), only=feed.not_production), Surroundings(around.setup)))
+        return SystemCondition(judge(Core(Commits(None), only=feed.not_production), Surroundings(around.setup)))
     if (only := _without_leader(feed, now, failure)) is not None or status is None:
         last = commits_of(feed.status) if feed.status else Commits(None)
-        return Condition(judge(Core(replace(last, guard=None), only=only), replace(around, files=())))
+        return SystemCondition(judge(Core(replace(last, guard=None), only=only), replace(around, files=())))
     wrote_s = {name: age - status.paused_s for name, age in status.accepted_s.items()}
     stores = tuple(
         StoreSeen(line.name, line.state, line.state != "silent", wrote_s.get(line.name), line.reason)
@@ -74,7 +74,7 @@ def condition_of(
     leader = LeaderSeen(status.state, status.reason, feed.age_s(now), line=status.line)
     core = Core(commits_of(status), leader, stores, snapshots, status.snapshot_pending, upgrade)
     set_back = tuple(store.name for store in stores if store.name in status.set_back and store.takes_writes)
-    return Condition(judge(core, around), {store.name: _store_problem(store) for store in stores}, set_back)
+    return SystemCondition(judge(core, around), {store.name: _store_problem(store) for store in stores}, set_back)
 
 
 def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Finding | None:

@@ -1,31 +1,61 @@
 """Serves /metrics, /livez and /readyz for one process.
 
 The server runs in the event loop that does the process's work, so a loop that hangs does not answer /livez. All answers
-come from memory. A busy port or an unwritable target file is logged and retried; it never ends the process.
+come from memory. The samples are written in small pieces, so that commits can be handled in between. A busy port or an
+unwritable target file is logged and retried; it never ends the process.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
+import json
 import os
+import re
 import socket
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from http import HTTPStatus
+from importlib import import_module
+from itertools import accumulate, count
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qs
 
-from threefold.health.monitor.address import MetricsAddress, listen_on_first, parse_address
-from threefold.health.monitor.exposition import CONTENT_TYPE, load_library, render
-from threefold.health.monitor.target_file import TargetFile
 from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.disk.atomic_file import READABLE, replace_file
+from threefold.kernel.disk.file_lock import try_lock
+from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import TARGETS_VARIABLE
-from threefold.kernel.output.metrics import Metric, Sample
+from threefold.kernel.output.metrics import BUCKETS_S, Histogram, Metric, Sample
+from threefold.kernel.process.threads import in_own_thread
 from threefold.kernel.report import Report
 from threefold.kernel.version import version
+
+if TYPE_CHECKING:
+    import prometheus_client
+
+
+DEFAULT_PORTS: Final = {
+    "protect": 9780,
+    "sentinel": 9781,
+    "standby": 9782,
+    "storage": 9783,
+    "crm": 9784,
+    "records-serve": 9785,
+    "records-watch": 9786,
+    "source": 9787,
+    "plan-serve": 9788,
+}
+SPARE_PORTS: Final = range(11500, 12000)
+_ADDRESS: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|(?:[\w-]{1,63}\.)*[\w-]{1,63})(?::(\d{1,5}))?", re.ASCII)
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+_LINES_PER_PIECE: Final = 45
+_BOUNDS: Final = (*map(str, BUCKETS_S), "+Inf")
 
 LISTEN_VARIABLE: Final = "THREEFOLD_METRICS_LISTEN"
 _RETRY_S: Final = 10.0
@@ -34,6 +64,137 @@ _MAX_CONNECTIONS: Final = 64
 
 BUILD = Metric("threefold_build_info", "Always 1, with the labels `process` and `version`.")
 READY = Metric("threefold_ready", "1 if /readyz answers with status 200.")
+
+
+@dataclass(frozen=True, slots=True)
+class MetricsAddress:
+    """The address at which a process serves its metrics.
+
+    An IPv6 address in ``host`` is in brackets. A ``port`` of None selects a free one.
+    """
+
+    host: str
+    port: int | None
+
+    def ports(self, process: str, previous: int | None, reserved: Collection[int]) -> list[int]:
+        """The ports to try, in order. ``previous``: of this process before its restart. ``reserved``: of others."""
+        if self.port is not None:
+            return [self.port]
+        return [port for port in (previous, DEFAULT_PORTS[process], *SPARE_PORTS) if port and port not in reserved]
+
+
+def parse_address(text: str | None) -> MetricsAddress | None:
+    """Parse the value of --metrics-listen. Returns None for "off". Raises BadInput."""
+    if text == "off":
+        return None
+    match = _ADDRESS.fullmatch(text or "127.0.0.1")
+    if match is None or match[1].isdecimal() or not 0 < int(match[2] or 1) < 2**16:
+        raise BadInput(
+            f"invalid --metrics-listen {text!r}: it must be HOST:PORT, HOST or off", hint="for example 127.0.0.1:9780"
+        )
+    return MetricsAddress(match[1], int(match[2]) if match[2] else None)
+
+
+def listen_on_first(host: str, ports: Iterable[int]) -> socket.socket:
+    """Listen on the first free port. Raises OSError."""
+    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
+    for port in ports:
+        try:
+            return socket.create_server((host.strip("[]"), port), family=family)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+    raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+
+
+class TargetFile:
+    """The file that tells Prometheus where this process serves its metrics.
+
+    It is ``NAME.json`` in ``folder``, or ``NAME.2.json`` if a running process has that name. Raises OSError.
+    """
+
+    def __init__(self, folder: Path, name: str) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        for number in count(1):
+            self._path = folder / (f"{name}.json" if number == 1 else f"{name}.{number}.json")
+            self._lock = os.open(folder / f".{self._path.stem}.lock", os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+            if try_lock(self._lock):
+                return
+            os.close(self._lock)
+
+    def previous_port(self) -> int | None:
+        return _port_in(self._path)
+
+    def reserved_ports(self) -> set[int]:
+        others = (path for path in self._path.parent.glob("*.json") if path != self._path)
+        return {port for path in others if (port := _port_in(path))}
+
+    def write(self, host: str, port: int) -> None:
+        """Replace the file atomically. Prometheus runs as another user, so all users may read it."""
+        machine = socket.gethostname()
+        host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)  # noqa: S104 - nothing is bound here
+        group = {"targets": [f"{host}:{port}"], "labels": {"instance": f"{machine}/{self._path.stem}"}}
+        replace_file(self._path, json.dumps([group]) + "\n", mode=READABLE, durable=False)
+
+    def remove(self) -> None:
+        self._path.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        os.close(self._lock)
+
+
+def _port_in(path: Path) -> int | None:
+    try:
+        port = int(json.loads(path.read_bytes())[0]["targets"][0].rpartition(":")[2])
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        return None
+    return port if 0 < port < 2**16 else None
+
+
+async def load_library() -> None:
+    """Import Prometheus's client in a thread, before the first `render`. A process without scrapes saves its memory."""
+    if not _load.cache_info().currsize:
+        await asyncio.wrap_future(in_own_thread(_load))
+
+
+@cache
+def _load() -> None:
+    import_module("prometheus_client")
+
+
+def render(samples: Mapping[Metric, Sequence[Sample]]) -> Iterator[bytes]:
+    """The process's standard metrics, then ``samples``."""
+    import prometheus_client  # noqa: PLC0415 - see `load_library`
+
+    yield prometheus_client.generate_latest(prometheus_client.PROCESS_COLLECTOR)
+    for metric, of_metric in samples.items():
+        step = _LINES_PER_PIECE // (len(_BOUNDS) if metric.kind == "histogram" else 1)
+        for start in range(0, len(of_metric), step):
+            text = prometheus_client.generate_latest(_Piece(metric, of_metric[start : start + step]))
+            yield text.split(b"\n", 2)[2] if start else text  # HELP and TYPE may appear only once
+
+
+class _Piece:
+    """A collector for some samples of one metric."""
+
+    def __init__(self, metric: Metric, samples: Sequence[Sample]) -> None:
+        self._metric = metric
+        self._samples = samples
+
+    def collect(self) -> Iterator[prometheus_client.Metric]:
+        import prometheus_client  # noqa: PLC0415 - see `load_library`
+
+        name = self._metric.name
+        family = prometheus_client.Metric(name.removesuffix("_total"), self._metric.help, self._metric.kind)
+        for _, value, labels in self._samples:
+            if isinstance(value, Histogram):
+                for bound, count in zip(_BOUNDS, accumulate(value.counts), strict=True):
+                    family.add_sample(f"{name}_bucket", {**labels, "le": bound}, count)
+                family.add_sample(f"{name}_count", dict(labels), sum(value.counts))
+                family.add_sample(f"{name}_sum", dict(labels), value.total_s)
+            elif value is not None:
+                family.add_sample(name, dict(labels), value)
+        yield family
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -11,7 +11,7 @@ from math import isinf
 from typing import TYPE_CHECKING, Final
 
 from threefold.features.drill.reports.schedule import DrillSchedule
-from threefold.health.monitor.condition import Condition
+from threefold.health.monitor.condition import SystemCondition
 from threefold.health.rules.judgement import Setup, missing_guard
 from threefold.health.rules.protection import Commits
 from threefold.kernel.output.finding import Finding, Phrase, Severity
@@ -35,7 +35,7 @@ _TASK_HINTS: Final = {
 }
 
 
-def of_protection(condition: Condition, *, after_guard: bool = False) -> Finding:
+def of_protection(condition: SystemCondition, *, after_guard: bool = False) -> Finding:
     """Return the finding that says whether the database is protected.
 
     ``after_guard`` says that the guard has reported this fault's end. If the fault stayed open, a new one would get no
@@ -95,7 +95,7 @@ def reasons_of(findings: Iterable[Finding]) -> list[Finding]:
     return [each for each in findings if each.is_fault]
 
 
-def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Finding]:
+def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterator[Finding]:
     problems = condition.store_problems
     if problems is None:
         return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from threefold.health.monitor.condition import Condition
+from threefold.health.monitor.condition import SystemCondition
 from threefold.health.rules.cause_words import what_happened
 from threefold.health.rules.causes import ERASED, events_of
 from threefold.kernel.output import state_events
@@ -26,7 +26,7 @@ class StateLog:
         self._erased: Finding | None = None
         self._stores_work: dict[str, bool] = {}
 
-    def observe(self, condition: Condition) -> None:
+    def observe(self, condition: SystemCondition) -> None:
         """Compare the condition with what was logged last."""
         state = condition.assessment
         outages = [

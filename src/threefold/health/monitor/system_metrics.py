@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from threefold.health.monitor.condition import Condition
+from threefold.health.monitor.condition import SystemCondition
 from threefold.health.monitor.slow_facts import SlowFacts
 from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.rules.protection import Protection
@@ -85,7 +85,7 @@ FAILING_CHANNELS = Metric(
 STANDBY_READY = Metric("threefold_standby_ready", "By `site`: 1 if its standby can take over, or the site is active.")
 
 
-def of_condition(condition: Condition) -> Iterator[Sample]:
+def of_condition(condition: SystemCondition) -> Iterator[Sample]:
     yield PROTECTED.of(condition.health.commits.protected)
     if condition.store_problems is not None:  # without a leader's report, both are unknown
         yield NOBODY_CAN_SAVE.of(condition.assessment.nobody_can_save)

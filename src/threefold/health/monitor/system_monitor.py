@@ -20,14 +20,13 @@ from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifier import Notifier, receiver_of
 from threefold.health.monitor import faults, guard_faults, system_metrics
 from threefold.health.monitor.check_runner import CheckRunner
-from threefold.health.monitor.condition import Condition, WorkFailure, commits_of, condition_of
-from threefold.health.monitor.fault_times import FaultTimer
+from threefold.health.monitor.condition import SystemCondition, WorkFailure, commits_of, condition_of
+from threefold.health.monitor.fault_times import FaultTimer, StartGrace
 from threefold.health.monitor.files_faults import FilesFaults
 from threefold.health.monitor.loss_watch import LossWatch
 from threefold.health.monitor.site_faults import SiteFaults
 from threefold.health.monitor.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.health.monitor.source_fault import SourceFault
-from threefold.health.monitor.start_grace import StartGrace
 from threefold.health.monitor.state_log import StateLog
 from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.monitor.writable_servers import WritableServers
@@ -149,7 +148,7 @@ class SystemMonitor:
             if self.notifier.channels:
                 self._notify(condition)
 
-    def _notify(self, condition: Condition) -> None:
+    def _notify(self, condition: SystemCondition) -> None:
         """Give the notifier the findings that have lasted, and the reasons of the state, which show their cause."""
         state = condition.assessment
         findings = self._grace.applied(
@@ -201,7 +200,7 @@ class SystemMonitor:
             return self._failure.text
         return "" if self.feed.observes(self._clock.monotonic()) else "too few stores answer"
 
-    def _evaluate(self) -> Condition:
+    def _evaluate(self) -> SystemCondition:
         """The current condition. Also counts the time without protection."""
         now, snapshots = self._clock.monotonic(), self.facts.snapshots.value
         running_s = now - self._retried_at
@@ -251,7 +250,7 @@ class SystemMonitor:
             return None
         return [each.id for each in assessment.reasons]
 
-    def _findings(self, condition: Condition) -> Iterator[Finding]:
+    def _findings(self, condition: SystemCondition) -> Iterator[Finding]:
         self._was_not_production |= self.feed.not_production is not None
         if self._was_not_production:  # production can have a clone's host name, and must not end the clone's fault
             yield faults.of_standing(self.feed.not_production, socket.gethostname())

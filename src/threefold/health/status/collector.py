@@ -27,9 +27,7 @@ from threefold.health.rules.judgement import Core
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.conclusion import UNJUDGED, concluded, is_elsewhere
 from threefold.health.status.drills import drill_status
-from threefold.health.status.left_out_files import ApplicationsSeen, read_applications, read_stored_sets
-from threefold.health.status.memory import StatusMemory
-from threefold.health.status.prompt_answers import GRACE_S, prompt_answers
+from threefold.health.status.memory import GRACE_S, StatusMemory, prompt_answers
 from threefold.health.status.recent import RecentAnswers
 from threefold.health.status.recovery_outlook import outlook_by_log
 from threefold.health.status.seen import commits_seen, leader_seen, stores_seen
@@ -43,7 +41,14 @@ from threefold.health.status.standing import (
     with_standing,
 )
 from threefold.health.status.standing_form import StandingSeen
-from threefold.health.status.status_checks import read_findings, with_own_clock, without_idle_requests
+from threefold.health.status.status_checks import (
+    ApplicationsSeen,
+    read_applications,
+    read_findings,
+    read_stored_sets,
+    with_own_clock,
+    without_idle_requests,
+)
 from threefold.health.status.system_status import ProtectionStatus, Sites, SystemStatus
 from threefold.health.status.watcher import WatchSeen, watcher_of
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable

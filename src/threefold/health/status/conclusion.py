@@ -12,8 +12,8 @@ from threefold.health.rules.files_condition import with_lost_data
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Assessment, Protection
-from threefold.health.status.left_out_files import ApplicationsSeen, without_measured
 from threefold.health.status.sites import standby_findings
+from threefold.health.status.status_checks import ApplicationsSeen, without_measured
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.finding import Finding
 from threefold.protect.applications.known_applications import lacking_files

@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict, fields, replace
 from datetime import timedelta
 from typing import Any
 
 from threefold.features.drill.reports.schedule import day_of
 from threefold.features.failover.states import SystemState, state_after
 from threefold.features.failover.switching.steps import Switch, Switches
+from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line
 from threefold.health.rules.protection import Assessment, Protection, state_of
 from threefold.health.status.copy_form import copy_json
 from threefold.health.status.drills import DrillStatus
-from threefold.health.status.files_form import left_out_json, set_json
-from threefold.health.status.loss_form import loss_json
 from threefold.health.status.standing_form import standing_json
 from threefold.health.status.system_status import ProtectionStatus, Sites, SystemStatus
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.json_value import json_value
+from threefold.protect.applications.left_out import LeftOut
 from threefold.protect.reports.leader_beacon import PACE_FIELDS, LeaderStatus, leader_record
+from threefold.protect.reports.lost_commits import Loss, LossCount
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints, points_json
 from threefold.storage.vault.chunk_store import Catalogue
@@ -210,3 +211,43 @@ def _damage_facts(damage: KnownDamage) -> list[dict[str, Any]]:
     return [
         {"server": each.server, "since": each.since, **asdict(file)} for each in damage.servers for file in each.files
     ]
+
+
+def left_out_json(gap: LeftOut) -> dict[str, Any]:
+    return {"key": gap.key, "text": gap.text, "hint": gap.hint, "accepted": gap.accepted}
+
+
+def set_json(condition: SetCondition) -> dict[str, Any]:
+    """The counts are null unless a running agent reports the set."""
+    wanted, status = condition.wanted, asdict(condition.status) if condition.status else {}
+    return {
+        "name": wanted.name,
+        "path": status.get("path", wanted.path),
+        "standby": wanted.standby,
+        "host": condition.host or None,
+        "agent_runs": condition.runs,
+        "protection": condition.protection.value,
+        "synchronous": condition.synchronous,
+        "rpo_seconds": condition.rpo_s,
+        **{name: status.get(name) for name in ("files", "bytes", "pending_files", "pending_bytes", "pending_paths")},
+        **{name: status.get(name, ()) for name in ("accepted", "notes")},
+        "restore": condition.restore and asdict(condition.restore),
+        "reasons": [
+            {"kind": str(kind), "text": each.text, "hint": each.remedy} for kind, each in condition.faults.items()
+        ],
+    }
+
+
+def loss_json(loss: Loss) -> dict[str, Any]:
+    """The fields of the count are None while it is unknown, and after a deliberate recovery."""
+    counted = loss.count is not None and not loss.count.deliberate
+    count = asdict(loss.count) if loss.count and counted else dict.fromkeys(each.name for each in fields(LossCount))
+    del count["deliberate"]
+    return {
+        "id": loss.id,
+        "state": loss.state.value,
+        "part": loss.part.number,
+        "ended": loss.part.ended,
+        **count,
+        "accepted": loss.accepted and asdict(loss.accepted),
+    }

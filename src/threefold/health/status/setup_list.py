@@ -55,7 +55,7 @@ class SetupItem:
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class SetupHost:
     """What starts Threefold on this machine.
 
     ``enabled``: the roles of the system's units that start at boot. ``leader_elsewhere``: the host of the DRaaS server,
@@ -78,7 +78,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     leader = status.leader.host if status and status.leader else ""
     faults = reported(status.leader.checks) if status and status.leader else ()
     deployment = deployment_of(settings)
-    host = Host(
+    host = SetupHost(
         enabled=frozenset(deployment.units),
         has_systemd=systemd_runs(),
         is_container=in_image(),
@@ -97,7 +97,7 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
     return [as_running(each, faults, host, config) for each in items]
 
 
-def as_running(item: SetupItem, faults: Sequence[Finding], host: Host, config: Path) -> SetupItem:
+def as_running(item: SetupItem, faults: Sequence[Finding], host: SetupHost, config: Path) -> SetupItem:
     """Reopen an entry that the settings fulfil, if the leader's ``faults`` show that they have no effect."""
     needs_heartbeat = item.key == "watch" and host.has_outside_heartbeat
     if not item.done or not (item.key == "alerts" or needs_heartbeat):
@@ -123,7 +123,7 @@ def _watchers(status: ProtectionStatus, watched: str) -> tuple[str, ...] | None:
 def decide(
     settings: Settings,
     config: Path,
-    host: Host,
+    host: SetupHost,
     receivers: Sequence[str],
     drills: History | None,
     *,
@@ -142,7 +142,7 @@ def decide(
     ]
 
 
-def _reboot(settings: Settings, config: Path, host: Host) -> SetupItem:
+def _reboot(settings: Settings, config: Path, host: SetupHost) -> SetupItem:
     target = str(config.parent) if config.name == local_files.SETTINGS else settings.system.name
     command = f"threefold service install {shlex.quote(target)}"
     done: bool | None = False
@@ -170,7 +170,7 @@ def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
     return SetupItem("alerts", "Alerts have a receiver", bool(receivers), text, command, page)
 
 
-def _watch(host: Host, receivers: Sequence[str], option: str) -> SetupItem:
+def _watch(host: SetupHost, receivers: Sequence[str], option: str) -> SetupItem:
     """A lost machine sends nothing, so another one must notice. A sentinel or an agent needs a receiver for that."""
     machine = host.leader_elsewhere or _THIS_MACHINE
     watchers = host.watchers if set(receivers) - {"heartbeat"} else ()

@@ -7,21 +7,21 @@ from typing import Final
 from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus
 from threefold.features.failover.switching.steps import StepKind
 from threefold.health.status.system_status import Sites
-from threefold.health.status.wording import Line, Tone
+from threefold.health.status.wording import StatusLine, Tone
 from threefold.kernel.output.words import duration, plural
 
 _MAX_PROBLEMS: Final = 3
 _ROLES: Final = {
-    "active": Line(Tone.GOOD, lead="active"),
-    "standby": Line(Tone.GOOD, lead="standby"),
-    "preparing": Line(Tone.WARNING, lead="being prepared"),
-    "switching": Line(Tone.WARNING, lead="taking over"),
-    "stopped": Line(Tone.WARNING, lead="agent stopped"),
+    "active": StatusLine(Tone.GOOD, lead="active"),
+    "standby": StatusLine(Tone.GOOD, lead="standby"),
+    "preparing": StatusLine(Tone.WARNING, lead="being prepared"),
+    "switching": StatusLine(Tone.WARNING, lead="taking over"),
+    "stopped": StatusLine(Tone.WARNING, lead="agent stopped"),
 }
 
 
-def unknown_line(sites: Sites) -> Line:
-    return Line(Tone.UNKNOWN, sites.trouble, "The active site is unknown:")
+def unknown_line(sites: Sites) -> StatusLine:
+    return StatusLine(Tone.UNKNOWN, sites.trouble, "The active site is unknown:")
 
 
 def reporting(sites: Sites) -> dict[str, AgentStatus]:
@@ -31,10 +31,10 @@ def reporting(sites: Sites) -> dict[str, AgentStatus]:
     }
 
 
-def role_line(agent: AgentStatus, age_s: float) -> Line:
+def role_line(agent: AgentStatus, age_s: float) -> StatusLine:
     if age_s >= SILENCE_S and agent.role != "stopped":
-        return Line(Tone.BAD, lead=f"silent for {duration(age_s)}")
-    return _ROLES.get(agent.role, Line(Tone.UNKNOWN, agent.role))
+        return StatusLine(Tone.BAD, lead=f"silent for {duration(age_s)}")
+    return _ROLES.get(agent.role, StatusLine(Tone.UNKNOWN, agent.role))
 
 
 def copy_text(agent: AgentStatus) -> str:
@@ -48,7 +48,7 @@ def copy_text(agent: AgentStatus) -> str:
     return f"{position['replayed']}, {source if agent.copy_ready else 'does not replay'}{age}"
 
 
-def switch_lines(sites: Sites) -> list[Line]:
+def switch_lines(sites: Sites) -> list[StatusLine]:
     """The newest switch, unless it has ended."""
     newest = sites.switches.newest
     if newest is None or newest.concluded:
@@ -56,45 +56,45 @@ def switch_lines(sites: Sites) -> list[Line]:
     step, state = newest.last.kind, "is under way" if newest.under_way else "is not complete"
     text = f"{step.value}, {duration(max(sites.since_order_s or 0.0, 0.0))} after its order"
     text += "; not protected yet" if step is StepKind.SERVING else ""
-    return [Line(Tone.WARNING, text, f"Switch {newest.number} from {newest.source} to {newest.target} {state}:")]
+    return [StatusLine(Tone.WARNING, text, f"Switch {newest.number} from {newest.source} to {newest.target} {state}:")]
 
 
-def files_lines(agent: AgentStatus) -> list[Line]:
+def files_lines(agent: AgentStatus) -> list[StatusLine]:
     """The copies of the application's files. `copy_text` has the reason of a blocked one."""
     lines, site = [], agent.site
     for copy in agent.position.get("files", ()):
         state = f"{duration(copy['age_s'])} old" if copy["state"] == "current" else copy["state"]
-        lines.append(Line(Tone.UNKNOWN, f"Files {copy['name']} at {site}: {state}, in {copy['path']}"))
-        lines += [Line(Tone.WARNING, text, "incomplete:") for text in copy["problems"][:_MAX_PROBLEMS]]
+        lines.append(StatusLine(Tone.UNKNOWN, f"Files {copy['name']} at {site}: {state}, in {copy['path']}"))
+        lines += [StatusLine(Tone.WARNING, text, "incomplete:") for text in copy["problems"][:_MAX_PROBLEMS]]
         if copy["kept"]:
             text = f"Files that only {site} may have had are in {copy['kept']}; delete it when done."
-            lines.append(Line(Tone.UNKNOWN, text))
+            lines.append(StatusLine(Tone.UNKNOWN, text))
     return lines
 
 
-def deficiency_lines(sites: Sites) -> list[Line]:
+def deficiency_lines(sites: Sites) -> list[StatusLine]:
     deficiency = sites.deficiency or {}
     lacks = [f"{lack['text']} ({duration(float(lack['since_s']))})" for lack in deficiency.get("lacks", ())]
     count, total = int(deficiency.get("count", 0)), float(deficiency.get("total_s", 0.0))
     history = f"; {plural(count, 'time')} so far, {duration(total)} in total" if count else ""
     if [lack["what"] for lack in deficiency.get("lacks", ())] == ["standby"]:  # the protection does not depend on it
         text = f"{lacks[0]}{history}. This delays a fail-over, and does not affect the protection of the data."
-        return [Line(Tone.WARNING, text, "Deficient for a fail-over:")]
-    return [Line(Tone.BAD, "; ".join(lacks) + history, "Deficient:")] if lacks else []
+        return [StatusLine(Tone.WARNING, text, "Deficient for a fail-over:")]
+    return [StatusLine(Tone.BAD, "; ".join(lacks) + history, "Deficient:")] if lacks else []
 
 
-def decision_lines(agent: AgentStatus) -> list[Line]:
-    return [Line(Tone.BAD, agent.advice, f"{agent.site} asks for a decision:")] if agent.action == "ask" else []
+def decision_lines(agent: AgentStatus) -> list[StatusLine]:
+    return [StatusLine(Tone.BAD, agent.advice, f"{agent.site} asks for a decision:")] if agent.action == "ask" else []
 
 
-def former_lines(sites: Sites) -> list[Line]:
+def former_lines(sites: Sites) -> list[StatusLine]:
     """A former primary on this machine."""
     if sites.former is None or sites.active is None:
         return []
     site, folder = sites.former
     lead = f"{folder} holds the database that {site} served before switch {sites.active.made_active}."
     text = "The stores refuse its changes, so they are lost. Stop it, and turn it into a standby: "
-    return [Line(Tone.WARNING, text + rebuild_command(site), lead)]
+    return [StatusLine(Tone.WARNING, text + rebuild_command(site), lead)]
 
 
 def rebuild_command(site: str) -> str:

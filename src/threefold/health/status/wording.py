@@ -1,9 +1,9 @@
-"""The status of a system in plain text. `threefold status` and the pages show these words."""
+"""The status of a system in plain text. `threefold status` and the pages show these words. No I/O."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -11,20 +11,24 @@ from typing import Final
 
 from threefold.features.drill.reports.schedule import day_of
 from threefold.features.drill.reports.wording import reservation
+from threefold.health.rules.causes import ERASED
 from threefold.health.rules.files_condition import Cause, SetCondition, describe_left
 from threefold.health.rules.protection import Assessment, Protection, StoreSeen
 from threefold.health.status.drills import DrillStatus
-from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.health.status.watcher import Watcher
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding
-from threefold.kernel.output.words import duration, moment, plural, size
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.words import duration, moment, plural, size, together
 from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine
+from threefold.protect.reports.lost_data import DATABASE
 from threefold.recover.before.recovery_points import RecoveryPoints
 
 PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
 LEFT_OUT_RPO: Final = "files that no set protects would be lost"
 UNKNOWN_RPO: Final = "unknown: see above"
+
+_SIGNS_OF_FAILURE: Final = frozenset({"drill-failed", "scrub-failed", "verify-failed"})  # ids; not one store's bad copy
 
 
 class Tone(StrEnum):
@@ -62,7 +66,7 @@ class Headline:
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class StatusLine:
     """A sentence. ``lead`` is the part before it that is shown in the colour of ``tone``."""
 
     tone: Tone
@@ -185,22 +189,24 @@ def files_rpo_text(condition: SetCondition) -> str:
     return "0" if condition.lossless else duration(condition.rpo_s)
 
 
-def store_state(line: StoreLine | None, seen: StoreSeen | None, leader: LeaderStatus | None, *, lives: bool) -> Line:
+def store_state(
+    line: StoreLine | None, seen: StoreSeen | None, leader: LeaderStatus | None, *, lives: bool
+) -> StatusLine:
     """Word a store's state, from the leader's report (``line``) and this process's own query (``seen``).
 
     ``lives`` says whether the leader runs. If not, no store is written to, and the reported state is outdated.
     """
     if seen is not None and not seen.answers:
-        return Line(Tone.BAD, lead="no answer")
+        return StatusLine(Tone.BAD, lead="no answer")
     if line is None or (seen is not None and not lives):
-        return Line(Tone.WARNING, lead="answers")
+        return StatusLine(Tone.WARNING, lead="answers")
     if seen is not None and not seen.takes_writes:
-        return Line(Tone.BAD, lead="no writes")
+        return StatusLine(Tone.BAD, lead="no writes")
     if leader is not None and line.state == "voting" and line.name == leader.bundled:
-        return Line(Tone.GOOD, lead="gets bundles")
+        return StatusLine(Tone.GOOD, lead="gets bundles")
     if leader is not None and _is_last_in_line(line, leader):
-        return Line(Tone.GOOD, lead="gets it later")
-    return Line(_STORE_TONES.get(line.state, Tone.WARNING), lead=line.state)
+        return StatusLine(Tone.GOOD, lead="gets it later")
+    return StatusLine(_STORE_TONES.get(line.state, Tone.WARNING), lead=line.state)
 
 
 def _is_last_in_line(store: StoreLine, leader: LeaderStatus) -> bool:
@@ -210,53 +216,117 @@ def _is_last_in_line(store: StoreLine, leader: LeaderStatus) -> bool:
     return all(each.waiting_bytes < store.waiting_bytes for each in leader.stores if each.name != store.name)
 
 
-def snapshot_line(points: RecoveryPoints | ThreefoldError) -> Line:
+def snapshot_line(points: RecoveryPoints | ThreefoldError) -> StatusLine:
     if isinstance(points, ThreefoldError):
         hint = points.hint or "run `threefold verify`"
-        return Line(Tone.BAD, points.message, "The recovery points are unknown:", hint)
+        return StatusLine(Tone.BAD, points.message, "The recovery points are unknown:", hint)
     if not points.catalogue.summaries:
-        return Line(Tone.WARNING, "No snapshot yet, so no recovery is possible. Take one: threefold snapshot")
+        return StatusLine(Tone.WARNING, "No snapshot yet, so no recovery is possible. Take one: threefold snapshot")
     last = points.catalogue.summaries[-1]
     end = f", the log goes on to {points.extent.end}" if points.extent else ""
     if last.damaged_pages:
-        return Line(
+        return StatusLine(
             Tone.WARNING, lead=f"Last snapshot {moment(last.stopped)} ({size(last.size)}, with damaged pages){end}."
         )
-    return Line(Tone.GOOD, f"Last snapshot {moment(last.stopped)} ({size(last.size)}){end}.")
+    return StatusLine(Tone.GOOD, f"Last snapshot {moment(last.stopped)} ({size(last.size)}){end}.")
 
 
-def pin_lines(points: RecoveryPoints | ThreefoldError) -> list[Line]:
+def pin_lines(points: RecoveryPoints | ThreefoldError) -> list[StatusLine]:
     """Name each pin whose snapshot is lost."""
     lost = [] if isinstance(points, ThreefoldError) else points.catalogue.lost_pins()
     return [
-        Line(
+        StatusLine(
             Tone.WARNING, lead=f"No store has the snapshot that is pinned as {pin.name}.", hint="run `threefold verify`"
         )
         for pin in lost
     ]
 
 
-def drill_lines(drills: DrillStatus) -> list[Line]:
+def drill_lines(drills: DrillStatus) -> list[StatusLine]:
     """Describe the last passed drill. A failed or overdue one is a finding instead."""
     if drills.faults:
         return []
     if (passed := drills.history.passed) is None:
-        return [Line(Tone.UNKNOWN, "No drill has passed yet. To prove the recovery: threefold drill run")]
-    return [Line(Tone.GOOD, f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}")]
+        return [StatusLine(Tone.UNKNOWN, "No drill has passed yet. To prove the recovery: threefold drill run")]
+    return [
+        StatusLine(Tone.GOOD, f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}")
+    ]
 
 
-def watcher_lines(watcher: Watcher) -> list[Line]:
+def watcher_lines(watcher: Watcher) -> list[StatusLine]:
     """Whether mass changes are watched and their alerts delivered."""
     if watcher.state == "never started":
-        return [Line(Tone.UNKNOWN, "Mass changes of records are not watched: threefold records watch")]
+        return [StatusLine(Tone.UNKNOWN, "Mass changes of records are not watched: threefold records watch")]
     lines = []
     if trouble := watcher.beacon.webhook_trouble:
         pending = plural(sum(each.pending for each in watcher.beacon.alerts), "alert")
-        lines.append(Line(Tone.WARNING, trouble, f"A receiver has not accepted {pending}:"))
+        lines.append(StatusLine(Tone.WARNING, trouble, f"A receiver has not accepted {pending}:"))
     if watcher.state == "watching":
         quiet = "" if watcher.alerts else ": no alert in the last 24 hours"
-        return [*lines, Line(Tone.GOOD, f"Mass changes are watched{quiet}.")]
+        return [*lines, StatusLine(Tone.GOOD, f"Mass changes are watched{quiet}.")]
     if watcher.state == "stopped":
         hint = "start `threefold records watch`"
-        return [*lines, Line(Tone.WARNING, f"{watcher.reason}.", "Mass changes of records are not watched:", hint)]
-    return [*lines, Line(Tone.UNKNOWN, watcher.reason, "New mass changes are unknown:")]
+        return [
+            *lines,
+            StatusLine(Tone.WARNING, f"{watcher.reason}.", "Mass changes of records are not watched:", hint),
+        ]
+    return [*lines, StatusLine(Tone.UNKNOWN, watcher.reason, "New mass changes are unknown:")]
+
+
+def loss_sentence(whole: SystemStatus, doubts: Sequence[str] = ()) -> str:
+    """Name the loss, or say that it is unknown. ``doubts`` are the stores' own reasons why commits may be missing."""
+    status, points = whole.protection, whole.points
+    reasons = status.assessment.reasons
+    if any(each.id == ERASED for each in reasons):
+        return "A recovery from the stores as they are now would fail."
+    if not isinstance(points, ThreefoldError) and not points.catalogue.summaries:
+        return "No recovery is possible without a snapshot."
+    if recovery_would_fail(status):
+        return "For the earlier moments that can be recovered, see `threefold list`."  # the cause says the rest
+    if doubts:
+        return f"A recovery now may lose changes: {'; '.join(doubts)}."
+    if status.assessment.goes_on or any(each.kind == "spool" for each in reasons):
+        return "A recovery now may lose all that was saved since the protection ended."
+    if database_rpo_text(status) == UNKNOWN_RPO or isinstance(points, ThreefoldError):
+        return "What a recovery now would lose is unknown."
+    if whole.outlook is None:
+        return "No snapshot is known to lead to the newest changes: see `threefold list`."
+    may_fail = any(each.id in _SIGNS_OF_FAILURE for each in reasons)
+    return _measured_loss(status) + (" But it may fail: see above." if may_fail else "")
+
+
+def recovery_would_fail(status: ProtectionStatus) -> bool:
+    """Decide whether the stores lack data without which the database's newest state cannot be recovered."""
+    reasons = status.assessment.reasons
+    return any(each.id in {f"data-lost/{DATABASE}", ERASED} and each.severity is Severity.CRITICAL for each in reasons)
+
+
+def _measured_loss(status: ProtectionStatus) -> str:
+    """Say what a recovery that succeeds would lack."""
+    if losses := [*_of_database(status), *_of_files(status)]:
+        return f"A recovery now could lose {together(losses)}."
+    if not status.assessment.protected:
+        return "A recovery now would lose no confirmed row. For the files, see above."
+    further = "further " if status.has_open_loss else ""
+    return f"A recovery now would lose no {further}confirmed change{except_accepted(status)}."
+
+
+def _of_database(status: ProtectionStatus) -> Iterator[str]:
+    """Yield what the recovered database would lack."""
+    if (lag := database_rpo_text(status)) != "0":
+        yield f"the newest changes ({lag})"
+    if any(each.kind == "unlogged-tables" for each in status.assessment.reasons):
+        yield "the rows of unlogged tables"
+    if any(each.kind == "damaged-pages" for each in status.assessment.reasons):
+        yield "the rows on damaged pages"
+
+
+def _of_files(status: ProtectionStatus) -> Iterator[str]:
+    """Yield the files that a recovery would lack."""
+    for each in status.files:
+        if each.rpo_s is None:
+            yield f"files of {each.wanted.name}"
+        elif not each.lossless:
+            yield f"the files of the last {duration(each.rpo_s)} in {each.wanted.name}"
+    if status.applications or status.leaves_out_files:
+        yield "all files that are not protected"

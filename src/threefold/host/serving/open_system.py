@@ -13,9 +13,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.health.status.change_probe import ChangeProbe
-from threefold.health.status.memory import KeptLinks, StatusMemory
-from threefold.health.status.prompt_answers import SilentStores, prompt_answers
+from threefold.health.status.memory import ChangeProbe, KeptLinks, SilentStores, StatusMemory, prompt_answers
 from threefold.health.status.recent import RecentAnswers
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring

@@ -1,4 +1,4 @@
-"""Metrics as plain values, which health/monitor/exposition.py converts to Prometheus's format. Pure."""
+"""Metrics as plain values, which health/monitor/endpoint.py converts to Prometheus's format. Pure."""
 
 from __future__ import annotations
 

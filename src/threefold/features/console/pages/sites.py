@@ -17,7 +17,7 @@ from threefold.features.failover.switching.steps import Switch, is_automatic
 from threefold.features.failover.switching.switch_request import bytes_behind
 from threefold.health.status import site_words
 from threefold.health.status.system_status import ProtectionStatus, Sites
-from threefold.health.status.wording import Line
+from threefold.health.status.wording import StatusLine
 from threefold.kernel.output.words import duration, size
 from threefold.protect.reports.leader_beacon import SILENCE_S
 from threefold.settings.sections.sections import Settings
@@ -33,7 +33,7 @@ class SiteCard:
     name: str
     address: str
     is_active: bool
-    role: Line | None
+    role: StatusLine | None
     agent: AgentStatus | None
     copy: str
     lag: str

@@ -14,7 +14,7 @@ from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.price_table import prices_of
 from threefold.features.cost.prices import money
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.wording import Line, Tone, store_state
+from threefold.health.status.wording import StatusLine, Tone, store_state
 from threefold.kernel.output.words import exact_duration
 from threefold.recover.sheet.page import to_html
 from threefold.recover.sheet.recovery_sheet import facts_of_system, sheet_of
@@ -33,7 +33,7 @@ class StoreRow:
     name: str
     provider: str
     address: str
-    state: Line
+    state: StatusLine
     reason: str
     write_ms: float
 
@@ -46,7 +46,7 @@ def rows_of(settings: Settings, status: ProtectionStatus | None) -> list[StoreRo
     rows = []
     for store in settings.store:
         line, seen = lines.get(store.name), observed.get(store.name)
-        state = Line(Tone.UNKNOWN, lead="unknown" if status else "measuring")
+        state = StatusLine(Tone.UNKNOWN, lead="unknown" if status else "measuring")
         if seen or (line and lives):
             state = store_state(line, seen, status.leader if status else None, lives=lives)
         reported = line if lives and state.tone is not Tone.UNKNOWN else None
