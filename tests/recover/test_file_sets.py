@@ -16,10 +16,9 @@ import pytest
 
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
-from threefold.cli.recover.continuation import Continuation, check_continuation, reuse_hint
-from threefold.cli.recover.files import FilesOutcome
-from threefold.cli.recover.later import continuing_command
+from threefold.cli.recover.files import FilesOutcome, continuing_command
 from threefold.cli.recover.options import RecoverOptions
+from threefold.cli.recover.remaining_files import Continuation, check_continuation, reuse_hint
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.eject.file_sets import export_sets

@@ -39,7 +39,9 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.setattr(KeyOptions, "open", parts)
     monkeypatch.setattr(command, "recover_now", recover)
     monkeypatch.setattr(command, "system_id", lambda _parts: "test")
-    monkeypatch.setattr("threefold.cli.recover.superuser.deployment_of", lambda _settings: Deployment("test", Path()))
+    monkeypatch.setattr(
+        "threefold.cli.recover.protection_steps.deployment_of", lambda _settings: Deployment("test", Path())
+    )
     return passed
 
 

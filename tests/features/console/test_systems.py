@@ -28,7 +28,7 @@ from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase, wrap
 from threefold.protect.snapshot.damaged_pages import ServerDamage, record_damage
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.stores.store import list_keys
-from threefold.storage.vault.page_damage import DamagedFile
+from threefold.storage.vault.manifest import DamagedFile
 
 pytestmark = pytest.mark.slow
 

@@ -35,8 +35,7 @@ from threefold.features.cost.objectives import Objectives, cheapest, price_plans
 from threefold.features.cost.prices import Provider, parse_prices
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged
-from threefold.storage.stores.health import StoreOperation
-from threefold.storage.stores.traffic import Traffic
+from threefold.storage.stores.health import StoreOperation, Traffic
 from threefold.storage.traffic.request_counts import (
     Count,
     Recovered,

@@ -16,7 +16,7 @@ from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.sources.source import excluding
 from threefold.protect.files.watching import observer
 from threefold.storage.files.choice import Moment
-from threefold.storage.files.notices import Notice, add_notices
+from threefold.storage.files.objects import Notice, add_notices
 
 LOG = os.urandom(300_000)
 

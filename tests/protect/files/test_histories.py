@@ -326,7 +326,7 @@ async def test_every_confirmed_commit_has_its_files_while_third_copies_are_held_
     monkeypatch.setattr("threefold.storage.line.speed.Speed.is_slow_for", lambda *_: True)
     monkeypatch.setattr("threefold.storage.line.sharing.Line._commits_wait", lambda *_: next(is_full))
     monkeypatch.setattr("threefold.storage.line.sharing._MEASURE_INTERVAL_S", 0.001)
-    monkeypatch.setattr("threefold.storage.vault.third_copies._CLOSE_S", 0)
+    monkeypatch.setattr("threefold.storage.vault.uploads._CLOSE_S", 0)
     is_full = cycle([True] * 60 + [False])
     await History(seed, tmp_path / "root").run(25)
 

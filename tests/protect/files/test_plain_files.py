@@ -15,9 +15,9 @@ from threefold.protect.files.sources.plain_files import PlainFiles
 from threefold.protect.files.sources.workers import Worker
 from threefold.protect.files.storing.backlog import Backlog
 from threefold.protect.files.storing.stored import StoredFiles
-from threefold.storage.files.block_table import BlockTable
 from threefold.storage.files.choice import NO_LIMIT
 from threefold.storage.files.version import Version, encode, sort_key
+from threefold.storage.files.version_table import BlockTable
 
 FILES = {f"{folder}/{number}": b"old" for folder in "abcdefghi" for number in range(9)}
 
@@ -94,7 +94,7 @@ def test_only_the_changed_files_of_a_group_differ(root, stored):
 
 
 def test_an_unchanged_folder_is_counted_and_compared_without_decoding_its_records(root, stored, monkeypatch):
-    monkeypatch.delattr("threefold.storage.files.block_table.marshal")
+    monkeypatch.delattr("threefold.storage.files.version_table.marshal")
     assert stored.totals()[:2] == (len(FILES), sum(map(len, FILES.values())))
     assert not list(stored.differences(b"", Folder(root).scan(b""), NO_LIMIT))
 

@@ -10,7 +10,7 @@ import pytest
 from threefold.health.monitor.faults import of_damage
 from threefold.postgres.replication.checksum_failures import FailedFile, RelationFile, failed_files
 from threefold.protect.snapshot.damaged_pages import KnownDamage, ServerDamage, with_relations
-from threefold.storage.vault.page_damage import DamagedFile
+from threefold.storage.vault.manifest import DamagedFile
 
 A, B, UNNAMED = DamagedFile("base/5/1", 1, (3,)), DamagedFile("base/5/2", 1, (4,)), DamagedFile("", 1)
 PRIMARY = ServerDamage("primary", "7/1", "2026-11-01T00:00:00+00:00", (A, B, UNNAMED))

@@ -25,8 +25,7 @@ from threefold.recover.estimate.estimate import (
 )
 from threefold.recover.estimate.outlook import NO_FILES, StoredFiles, outlook_of, snapshots_of, stored_files
 from threefold.recover.estimate.words import about, rates_sentences
-from threefold.storage.vault.manifest import Summary
-from threefold.storage.vault.page_damage import DamagedFile
+from threefold.storage.vault.manifest import DamagedFile, Summary
 
 LARGE = Sizes(3 * 10**9, 2 * 10**9, 15_000, 800 * 10**6)
 JANUARY, JULY = "2027-01-05T02:00:00+00:00", "2027-07-06T02:00:00+00:00"

@@ -6,10 +6,9 @@ from contextlib import closing
 import pytest
 
 from threefold.kernel.errors import Damaged
-from threefold.storage.files import block_table, version_table
-from threefold.storage.files.block_table import BlockTable
+from threefold.storage.files import version_table
 from threefold.storage.files.version import Kind, Version, encode, sort_key, split, split_all
-from threefold.storage.files.version_table import VersionTable
+from threefold.storage.files.version_table import BlockTable, VersionTable
 
 PATHS = sorted([b"", b"a", b"a-", b"\xff", *(b"%c/%d" % (c, n) for c in b"abc" for n in range(40))], key=sort_key)
 
@@ -28,7 +27,7 @@ def _entry(numbers: random.Random) -> bytes:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_blocks_and_rows_give_the_same_versions(seed, monkeypatch):
-    monkeypatch.setattr(block_table, "_BLOCK_VERSIONS", 8)
+    monkeypatch.setattr(version_table, "_BLOCK_VERSIONS", 8)
     monkeypatch.setattr(version_table, "_PAGE", 3)
     numbers = random.Random(seed)
     with closing(BlockTable()) as blocks, closing(VersionTable()) as rows:
@@ -60,7 +59,7 @@ def test_a_first_copy_becomes_blocks_although_its_first_entry_spans_the_set():
 
 
 def test_a_reader_never_finds_an_older_version_while_a_path_is_replaced(monkeypatch):
-    monkeypatch.setattr(block_table, "_BLOCK_VERSIONS", 4)
+    monkeypatch.setattr(version_table, "_BLOCK_VERSIONS", 4)
     oldest, current, new = (encode(Version(b"a", kind=Kind.FILE, size=size)) for size in range(3))
     with closing(BlockTable()) as table:
         table.add(oldest)

@@ -68,7 +68,7 @@ async def test_stores_that_are_slow_to_answer_get_their_creates_together(size, a
 
 
 async def test_copies_that_are_held_back_leave_room_for_those_of_small_entries(monkeypatch):
-    monkeypatch.setattr("threefold.storage.vault.third_copies._MAX_BYTES", len(BODY))
+    monkeypatch.setattr("threefold.storage.vault.uploads._MAX_BYTES", len(BODY))
     _, stores = behind_line()
     stores.stores["S3"].own_rate = RATE / 10
     await stores.put("large", BODY)

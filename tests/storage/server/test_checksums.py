@@ -19,20 +19,20 @@ from tests.support.storage.clients import open_boto
 from tests.support.storage.server_process import BUCKET, KEY, SECRET, Launch, StorageProcess
 from tests.support.waiting import HANG_S
 from threefold.kernel.protocols.sigv4 import signing_key
-from threefold.storage.server import checksums
+from threefold.storage.server import payload
 
 SIGNED_TRAILER = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"
 
 
 def _checksum(kind: str, data: bytes) -> str:
-    running = checksums.start(kind)
+    running = payload.start(kind)
     running.update(data)
-    return checksums.encoded(running.digest())
+    return payload.encoded(running.digest())
 
 
 def test_every_checksum_is_verified_and_returned(launch: Launch) -> None:
     s3 = open_boto(launch())
-    for kind in checksums.KINDS:
+    for kind in payload.KINDS:
         for size in (1000, 300_000):  # in the journal, in a separate file
             body, name = os.urandom(size), f"Checksum{kind.upper()}"
             put = s3.put_object(Bucket=BUCKET, Key=kind, Body=body, **{name: _checksum(kind, body)})

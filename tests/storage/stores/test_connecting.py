@@ -21,9 +21,8 @@ from tests.system.scenarios import netns
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.file_lock import opened, try_lock
 from threefold.kernel.network.racing import FirewallRefusal
-from threefold.storage.stores.connecting import dialer, ledger
-from threefold.storage.stores.connecting.dialer import Dialer
-from threefold.storage.stores.connecting.ledger import FOLDER_VARIABLE, Ledger
+from threefold.storage.stores.connecting import dialer
+from threefold.storage.stores.connecting.dialer import FOLDER_VARIABLE, Dialer, Ledger
 from threefold.storage.stores.connecting.policy import Attempt, History, Outcome, Role, Streak
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.http_pool import ConnectionPool
@@ -236,7 +235,7 @@ def test_a_held_lock_stops_no_process() -> None:
 
 async def test_without_a_writable_folder_the_process_keeps_the_budget_in_memory(port, monkeypatch, tmp_path) -> None:
     monkeypatch.setenv(FOLDER_VARIABLE, str(tmp_path / "missing"))
-    monkeypatch.setattr(ledger, "_unsaved", {})
+    monkeypatch.setattr(dialer, "_unsaved", {})
     Ledger("127.0.0.1", port, _CLOCK).update(lambda own: replace(own, limited_at=_CLOCK.monotonic()))
 
     async def connect() -> None:

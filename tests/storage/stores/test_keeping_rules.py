@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from threefold.storage.stores.keeping_rules import BucketAnswers, Right, judge_bucket, parse_rules
+from threefold.storage.stores.keeping import BucketAnswers, Right, judge_bucket, parse_rules
 
 
 def _old(days: int) -> str:

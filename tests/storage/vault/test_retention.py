@@ -9,9 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from threefold.kernel.lsn import Lsn
-from threefold.storage.vault.manifest import Summary, snapshot_key
+from threefold.storage.vault.manifest import DamagedFile, Summary, snapshot_key
 from threefold.storage.vault.pack import pack_key
-from threefold.storage.vault.page_damage import DamagedFile
 from threefold.storage.vault.retention import RetentionPolicy, kept, window_begin
 from threefold.upkeep.prune.reachability import Survey, decide_prune
 

@@ -19,7 +19,7 @@ from tests.support.storage.sftp_servers import openssh
 from threefold.postgres.server.process import Server
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import to_text
-from threefold.storage.stores.connecting.ledger import FOLDER_VARIABLE
+from threefold.storage.stores.connecting.dialer import FOLDER_VARIABLE
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]

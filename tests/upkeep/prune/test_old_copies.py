@@ -23,7 +23,7 @@ from threefold.recover.point.point_search import PointSearch
 from threefold.recover.verification.verify import verify_stored
 from threefold.storage.kinds import unknown_keys
 from threefold.storage.quorum.object_keys import segment_key
-from threefold.storage.server.reserve import is_mark
+from threefold.storage.server.engine import is_mark
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.stores.store import Unknown
 from threefold.storage.vault.copy_records import PREFIX

@@ -23,7 +23,7 @@ from threefold.settings.components import Components
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.recovery_reader import Extent
-from threefold.storage.vault import page_damage
+from threefold.storage.vault import manifest
 from threefold.storage.vault.chunk_store import Catalogue
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
@@ -100,7 +100,7 @@ def _describe(points: RecoveryPoints) -> str:
     reasons = {original(each.id): points.unusable(each) for each in catalogue.summaries}
     lines += [f"Snapshot {name} is not usable: {why}." for name, why in reasons.items() if why]
     lines += [
-        f"[yellow]Snapshot {original(each.id)} has damaged pages:[/] {escape(page_damage.describe(each.damaged_pages))}"
+        f"[yellow]Snapshot {original(each.id)} has damaged pages:[/] {escape(manifest.describe(each.damaged_pages))}"
         for each in catalogue.summaries
         if each.damaged_pages
     ]

@@ -2,5 +2,5 @@
 
 Begin with `run.py`, which takes the steps. `options.py` defines the options, and `arguments.py` checks them.
 `remaining_files.py` continues a recovery of which only the files are left. `report.py` assembles the result from the
-lines of `result.py`, `boot.py`, `files.py`, `protection_steps.py` and `managed.py`.
+lines of `report.py`, `boot.py`, `files.py`, `protection_steps.py` and `protection_steps.py`.
 """

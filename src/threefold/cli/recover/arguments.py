@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from threefold.cli.recover.files import check_later, continuing_command
 from threefold.cli.recover.histories import check_history
-from threefold.cli.recover.later import check_later, continuing_command
 from threefold.cli.recover.options import RecoverOptions
 from threefold.kernel.errors import BadInput
 from threefold.recover.files.file_sets import FilesRequest, Reuse

@@ -1,38 +1,110 @@
-"""The files' part of `threefold recover`: its result, and the steps that follow."""
+"""The files' part of `threefold recover`: its result, and the steps that follow.
+
+With ``--files-later``, the application can start in the middle of the run. This module checks that option, reads
+what it needs while the database is recovered, and says when the application can start.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
+from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli.recover.later import reading_outlines
+from threefold.cli.recover.options import RecoverOptions
+from threefold.cli.shared.progress import BarProgress
 from threefold.cli.shared.words import moment
 from threefold.host.up.up_lock import is_free
-from threefold.kernel.errors import NotFound, Refused, ThreefoldError
+from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.installation import in_image
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, shown_path, size
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.postgres.server.postmaster import postmaster_of
+from threefold.protect.applications.known_applications import may_lack_files
+from threefold.protect.files.later.outline import outline_of_large_set
 from threefold.protect.files.restoring.hold import Hold, hold_file, read_hold, restored_to, write_hold
 from threefold.protect.files.restoring.result import unstored_lines
 from threefold.protect.files.wiring.files_secrets import all_excluded
 from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.recover.files.set_restore import recover_files
+from threefold.recover.folder.running_mark import present
 from threefold.recover.plan.log import only_store
 from threefold.recover.sheet.machine import IN_COMPOSE_HOWTO, compose_up
 from threefold.settings.components import Components
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings
-from threefold.storage.files.set_stores import stored_sets
+from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.files.version import time_of
+from threefold.storage.stores.store import ObjectStore
+
+Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people
+_READS_AGAIN = (
+    "The files agent now reads the restored files once. Until then, `threefold status` lists them as not stored, "
+    "although the stores have their content."
+)
+
+
+def check_later(given: RecoverOptions) -> None:
+    """Check that the other options allow --files-later. Raises BadInput."""
+    if given.no_files or given.files_into:
+        raise BadInput(
+            "cannot use --files-later with --no-files or --files-into",
+            hint="remove one of them: the application finds its files only at their original paths",
+        )
+    if not (given.start and given.production):
+        raise BadInput(
+            "cannot use --files-later without --start and --production",
+            hint="add them: the application needs a running database that replaces the old one",
+        )
+
+
+def continuing_command(given: RecoverOptions, folder: Path) -> str:
+    """The command that continues the files of this recovery. It has no option that could replace the database."""
+    options = ["--config", str(given.config.absolute()), "--into", str(folder.absolute()), "--production"]
+    chosen = {"--to": "" if given.to == "latest" else given.to, "--from": given.from_store, "--owners": given.owners}
+    chosen["--snapshot"] = given.snapshot  # it chooses the part of the log that the database is compared with
+    chosen["--passphrase-file"] = str(given.passphrase_file.absolute()) if given.passphrase_file else ""
+    for name, value in chosen.items():
+        if value:
+            options += [name, str(value)]
+    for file in given.share_file or ():
+        options += ["--share-file", str(file.absolute())]
+    return shlex.join(["threefold", "recover", *options])
+
+
+@asynccontextmanager
+async def reading_outlines(
+    parts: Components, stores: Mapping[str, ObjectStore]
+) -> AsyncIterator[dict[str, asyncio.Task[Catalogue | None]]]:
+    """Read the outlines of the sets that may follow the application, while the database is recovered."""
+
+    async def read(name: str) -> Catalogue | None:
+        with suppress(ThreefoldError):  # the set is then restored first, which reports a lasting error
+            return await outline_of_large_set(SetStores(stores, parts.keyring, parts.clock, name))
+        return None
+
+    tasks = {name: asyncio.create_task(read(name)) for name in sets_that_may_follow(parts.settings)}
+    try:
+        yield tasks
+    finally:
+        await cancel_and_wait(*tasks.values())
+        for task in tasks.values():
+            if not task.cancelled() and not task.exception() and (outline := task.result()):
+                outline.close()
+
+
+def sets_that_may_follow(settings: Settings) -> list[str]:
+    """The folders in the settings, except those that a preset of `threefold init` names as keys."""
+    return [each.name for each in settings.files if not each.is_bucket and not may_lack_files([each.name])]
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,3 +349,83 @@ def _set_lines(found: RecoveredSet) -> list[str]:
     lines += doubts
     lines += [f"  {escape(line)}" for line in (*done.problems(), *unstored_lines(found.unstored), *found.notes)]
     return lines
+
+
+class EarlyStart:
+    """Shows the mark of a running recovery, until the application can start or the ``with`` statement ends.
+
+    While the mark is present, a drill on this machine gives way, and `threefold up` waits.
+    """
+
+    def __init__(self, given: RecoverOptions, system: str, progress: Progress) -> None:
+        self._given = given
+        self._system = system
+        self._progress = progress
+        self._mark = ExitStack()
+        self._reported: set[str] | None = None  # the sets that were complete at the announcement
+
+    def __enter__(self) -> Self:
+        self._mark.enter_context(present("recover", self._system))
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._mark.close()
+
+    def announce(self, report: Callable[[FilesOutcome], Report], files: FilesOutcome) -> None:
+        """Print the result so far with the next steps, or say why the application has to wait."""
+        output = self._given.output
+        facts, lines = report(files)
+        self._mark.close()
+        if reason := _why_database_is_closed(facts) or _why_application_waits(files.sets):
+            output.warn(f"the application cannot start yet: {reason}")
+            return
+        first, *others = _start_sentences(self._given.settings, files.sets)
+        self._reported = {each.name for each in files.sets if not each.follows}
+        if output.as_json:
+            output.line("note", {"text": " ".join((first, *others)), "application_can_start": True, "so_far": facts})
+            return
+        if isinstance(self._progress, BarProgress):
+            self._progress.close()
+        output.report({}, *lines, f"[bold green]{first}[/]", *map(escape, others))
+
+    def print_result(self, report: Callable[[FilesOutcome], Report], files: FilesOutcome) -> None:
+        """Print the final result. After an announcement, its text has only the sets that have followed."""
+        facts, lines = report(files)
+        if self._reported is not None:
+            followed = [each for each in files.sets if each.name not in self._reported]
+            lines = FilesOutcome(followed).lines()
+            if followed and all(each.written for each in files.sets):
+                lines = [*lines, _READS_AGAIN]
+        self._given.output.report(facts, *lines)
+
+
+def _why_database_is_closed(facts: Mapping[str, Any]) -> str:
+    """Say why the application cannot use the database, by the JSON fields of the result; "" if it can."""
+    if facts.get("admits_no_client"):
+        return "the database admits no client"
+    is_stopped = facts.get("files_only") and not postmaster_of(Path(facts["into"]))
+    return f"PostgreSQL is not running in {facts['into']}" if is_stopped else ""
+
+
+def _why_application_waits(sets: Sequence[RecoveredSet]) -> str:
+    """Why the application cannot start although these sets had their turn; "" if it can."""
+    for each in sets:
+        if each.error or not (each.written or each.follows):
+            return f"the files of {each.name} are not all restored"
+        if each.into and str(each.into) != each.original:
+            return f"the files of {each.name} are not in {shown_path(each.original)}"
+    return ""
+
+
+def _start_sentences(settings: Settings, sets: Sequence[RecoveredSet]) -> list[str]:
+    """Say that the application can start, and what it lacks until the command has ended."""
+    sentences = ["The application can start."]
+    if names := [each.name for each in sets if each.follows]:
+        sentences.append(
+            f"The files of {', '.join(names)} follow, newest first. Keep this command running; "
+            "`threefold status` shows what is left. Postpone erasures until it has ended: a file that is deleted "
+            "before it is back still arrives."
+        )
+    if buckets := [each.name for each in settings.files if each.is_bucket]:
+        sentences.append(f"The files of {', '.join(buckets)} go to a folder: this command writes to no bucket.")
+    return sentences

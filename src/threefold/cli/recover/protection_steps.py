@@ -1,8 +1,11 @@
-"""The steps that protect a successor again, if no cluster manager runs it."""
+"""The steps that protect a recovered database again, with or without Patroni or CloudNativePG as its manager."""
 
 from __future__ import annotations
 
+import asyncio
 import shlex
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from rich.markup import escape
@@ -11,10 +14,58 @@ from threefold.cli.recover.files import FilesOutcome, up_step
 from threefold.host.init.after_attack import steps_after_attack
 from threefold.host.init.from_stores.successor import has_source
 from threefold.host.up.up_lock import is_free
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.primary import manager_advice
+from threefold.protect.primary.cluster_manager import Manager, Tool
 from threefold.protect.primary.commit_rules import wanted_standby_names
+from threefold.recover.plan.log import only_store
+from threefold.recover.request import RecoveryResult
+from threefold.settings.components import Components
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import Settings
+from threefold.settings.stored_settings import read_newest
+
+_REPLAY = "First start it with pg_ctl, and wait until it accepts writes."
+_START = (
+    "Start Patroni on this folder, with an empty DCS or a new scope; then the others.",
+    "If Patroni's postgresql.listen has another address, stop this server before.",
+)
+_PROTECT = "Name all nodes in \\[system] dsn, start `threefold protect`, and take a snapshot."
+_OPERATOR_STEPS = (
+    "To return to CloudNativePG, clone this server into a new Cluster. It must listen",
+    "on an address that the pods reach, and admit their replication user:",
+    "  spec:",
+    "    bootstrap: {pg_basebackup: {source: recovered}}",
+    "    externalClusters:",
+    "      - name: recovered",
+    "        connectionParameters: {host: HOST, port: 'PORT', user: ROLE}",
+    "        password: {name: SECRET, key: password}",
+    "Stop all writes here first. Then point \\[system] dsn at the new Cluster, start",
+    "`threefold protect`, and follow `threefold check`. CloudNativePG discourages this",
+    "method for a server that it does not manage; see docs/howto/kubernetes.md.",
+)
+
+
+@asynccontextmanager
+async def reading_superuser(parts: Components, only: str | None) -> AsyncIterator[Callable[[], str]]:
+    """Ask each store in the background, and yield a function that returns the name without waiting."""
+    name = "postgres"
+
+    async def ask(store: str) -> None:
+        nonlocal name
+        with suppress(ThreefoldError):
+            found = await read_newest(only_store(parts.stores, store), parts.keyring, parts.settings.system.name)
+            if found.settings and found.settings.superuser:
+                name = found.settings.superuser
+
+    stores = only_store(parts.stores, only) if deployment_of(parts.settings).up_protects_existing_database else {}
+    tasks = [asyncio.create_task(ask(each)) for each in stores]
+    try:
+        yield lambda: name
+    finally:
+        await cancel_and_wait(*tasks)
 
 
 def protection_steps(settings: Settings, config: Path, files: FilesOutcome, superuser: str) -> list[str]:
@@ -47,3 +98,22 @@ def _with_new_keys(settings: Settings, superuser: str) -> list[str]:
         command, _, remark = step.partition("   # ")
         steps.append(escape(f"{remark[0].upper()}{remark[1:]}:  {command}"))
     return steps
+
+
+def next_steps(done: RecoveryResult, settings: Settings, *, as_method: bool) -> list[str]:
+    """How a successor becomes a protected cluster again. Empty for an isolated copy and for a plain server."""
+    if done.manager is None or done.connections.isolated:
+        return []
+    replay = [] if done.promoted else [_REPLAY]
+    if done.manager is Tool.CLOUDNATIVEPG:
+        return [*replay, *_OPERATOR_STEPS]
+    patroni = Manager(Tool.PATRONI)  # the new cluster can have another name
+    names = {manager_advice.NAMES: manager_advice.standby_names(patroni, settings.files_standbys)}
+    steps = [] if as_method else [*replay, *_START]  # as a method, this command was started by Patroni itself
+    return [
+        *steps,
+        _PROTECT,
+        "Commits wait for the stores if Patroni's parameters say so:",
+        f"  {escape(manager_advice.change(patroni, names))}",
+        "Then `threefold check` shows what else the cluster needs.",
+    ]

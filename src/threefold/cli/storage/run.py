@@ -15,8 +15,7 @@ from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.process import log_format
 from threefold.kernel.report import log_event
 from threefold.storage.server.engine import EngineOptions
-from threefold.storage.server.metrics import StorageMetrics
-from threefold.storage.server.serve import ServeConfig, create_bucket
+from threefold.storage.server.serve import ServeConfig, StorageMetrics, create_bucket
 from threefold.storage.server.serve import serve as serve_forever
 
 

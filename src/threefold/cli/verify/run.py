@@ -20,7 +20,7 @@ from threefold.recover.verification.verify_files import verify_set
 from threefold.settings.components import Components
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
-from threefold.storage.vault.page_damage import describe
+from threefold.storage.vault.manifest import describe
 from threefold.upkeep.lost_data.evidence import of_verification
 from threefold.upkeep.lost_data.review import record_failed_run, review
 

@@ -11,8 +11,7 @@ from threefold.features.drill.result import Cost, DrillResult, Estimate, StoreUs
 from threefold.kernel.output.words import duration, size
 from threefold.recover.estimate.estimate import Sizes, measured_times, rates_after
 from threefold.recover.estimate.words import about, rates_sentences
-from threefold.storage.stores.health import StoreOperation
-from threefold.storage.stores.traffic import Traffic
+from threefold.storage.stores.health import StoreOperation, Traffic
 
 _GB: Final = 10**9
 _MILLION: Final = 10**6

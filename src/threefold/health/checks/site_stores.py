@@ -13,9 +13,8 @@ from threefold.kernel import local_files
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.settings.sections.places import places_of
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store import Store, places_of
 
 KIND: Final = "stores-at-site"
 SUBJECT: Final = "stores at the site"

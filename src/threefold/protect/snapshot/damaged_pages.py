@@ -21,8 +21,8 @@ from threefold.postgres.replication.checksum_failures import FailedFile, Relatio
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
-from threefold.storage.vault import page_damage
-from threefold.storage.vault.page_damage import DamagedFile
+from threefold.storage.vault import manifest
+from threefold.storage.vault.manifest import DamagedFile
 
 KEY: Final = "beacons/damaged-pages"
 _FORMAT: Final = DocumentFormat("damaged pages")
@@ -58,7 +58,7 @@ class ServerDamage:
     @property
     def text(self) -> str:
         """Return the sentence that tells the operator which server has damaged pages, and where."""
-        return f"the {self.server} has damaged pages: {page_damage.describe(self.files)}"
+        return f"the {self.server} has damaged pages: {manifest.describe(self.files)}"
 
     @property
     def hint(self) -> str:
@@ -128,7 +128,7 @@ async def record_damage(
 def _known(record: Mapping[str, Any]) -> KnownDamage:
     """Build the content of the beacon from its stored JSON."""
     servers = (
-        ServerDamage(each["server"], each["history"], each["since"], page_damage.from_json(each["files"]))
+        ServerDamage(each["server"], each["history"], each["since"], manifest.from_json(each["files"]))
         for each in record["servers"]
     )
     return KnownDamage(record["number"], tuple(servers))

@@ -40,7 +40,7 @@ from threefold.recover.wal.wal_scan import between, created_tablespaces
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import Manifest
-from threefold.storage.vault.read_groups import adjacent_chunks
+from threefold.storage.vault.pack import adjacent_chunks
 
 _PARALLEL_READS: Final = 8
 

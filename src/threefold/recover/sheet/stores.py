@@ -17,9 +17,8 @@ from threefold.recover.sheet.authorities import BEGIN, MAX_PRINTED, own_authorit
 from threefold.recover.sheet.page import SheetStore
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
 from threefold.settings.sections.desk import Desk
-from threefold.settings.sections.places import has_private_address
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store import Store, has_private_address
 
 _OWN_FILE: Final = "own.pem"
 _CHECKSUM_DIGITS: Final = 16

@@ -22,8 +22,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
 from threefold.storage.vault.manifest import File
-from threefold.storage.vault.pack import ChunkLocation
-from threefold.storage.vault.read_groups import adjacent_chunks
+from threefold.storage.vault.pack import ChunkLocation, adjacent_chunks
 
 _THREADS: Final = 2 * compute_threads()  # a thread also waits for the disk
 _PARALLEL_READS: Final = max(8, _THREADS + 4)

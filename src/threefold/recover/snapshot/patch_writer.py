@@ -11,8 +11,8 @@ from typing import Final
 from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import File, Manifest
+from threefold.storage.vault.pack import adjacent_chunks
 from threefold.storage.vault.patches import Patch
-from threefold.storage.vault.read_groups import adjacent_chunks
 
 _PARALLEL_READS: Final = 8
 

@@ -27,8 +27,7 @@ from threefold.recover.snapshot.file_writer import FilePosition, NeededChunk, wr
 from threefold.recover.snapshot.patch_writer import write_patches
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer
-from threefold.storage.vault.manifest import Manifest
-from threefold.storage.vault.page_damage import describe
+from threefold.storage.vault.manifest import Manifest, describe
 from threefold.storage.vault.revisions import original
 
 

@@ -26,9 +26,8 @@ from threefold.recover.plan.targets import Immediate
 from threefold.recover.verification.findings import bad_copy, costs_recovery, unrestorable
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments
 from threefold.storage.vault.chunk_store import Vault
-from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
+from threefold.storage.vault.manifest import DamagedFile, Manifest, Summary, snapshot_key
 from threefold.storage.vault.pack import ChunkLocation, ends, pack_key
-from threefold.storage.vault.page_damage import DamagedFile
 from threefold.storage.vault.revisions import original
 
 _PACKS_AT_ONCE: Final = 3

@@ -19,7 +19,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar, get_args
+from typing import Annotated, Any, Final, Literal, TypeVar, get_args
 from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
@@ -36,18 +36,12 @@ from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.settings.sections import IF_LOST
 from threefold.settings.sections.alerts import Alerts
-from threefold.settings.sections.calls import Calls
-from threefold.settings.sections.catch_up import CatchUp
-from threefold.settings.sections.cost import Cost
 from threefold.settings.sections.crm import Crm
 from threefold.settings.sections.desk import Desk
 from threefold.settings.sections.drill import Drill
-from threefold.settings.sections.failover import Failover
+from threefold.settings.sections.failover import Calls, CatchUp, Failover
 from threefold.settings.sections.files import FileSet, check_names, waiting_standbys
-from threefold.settings.sections.records import Records
-from threefold.settings.sections.retention import Locks, Retention
-from threefold.settings.sections.snapshot import Snapshot
-from threefold.settings.sections.source import Source
+from threefold.settings.sections.snapshot import Locks, Retention, Snapshot
 from threefold.settings.sections.store import Store
 from threefold.settings.sections.values import (
     Dsn,
@@ -62,6 +56,129 @@ from threefold.settings.sections.values import (
     warn_of_secret,
 )
 from threefold.settings.sections.web import Console, Plan, PlanIfValid
+
+_MAX_AMOUNT: Final = 10**15  # keeps every product of amounts finite
+
+
+class Cost(Section):
+    """Assumptions for [`threefold cost`](docs/reference/cost.md), in the currency of the price table."""
+
+    prices: Path | None = Field(default=None, description="Your own price table. Absent: the included one.")
+    setup_hours: float = Field(default=16, ge=0, le=_MAX_AMOUNT, description="Hours of work to set up the protection.")
+    hour_of_work: float = Field(default=60, ge=0, le=_MAX_AMOUNT, description="The cost of an hour of work.")
+    years: float = Field(
+        default=3,
+        ge=0.001,
+        le=_MAX_AMOUNT,
+        description="The number of years over which the starting expenditure is spread.",
+    )
+    disasters_per_year: float = Field(
+        default=0.05,
+        ge=0,
+        le=_MAX_AMOUNT,
+        description="How often a year the primary's site is lost: 0.05 is once in twenty years.",
+    )
+    store_lost_per_year: float = Field(
+        default=0.01, ge=0, le=1, description="The probability that a provider loses all data of a store within a year."
+    )
+    hour_of_downtime: float = Field(
+        default=500, ge=0, le=_MAX_AMOUNT, description="The cost of an hour without the application."
+    )
+    lost_change: float = Field(
+        default=5, ge=0, le=_MAX_AMOUNT, description="The cost of one confirmed change that `async` durability loses."
+    )
+    everything: float = Field(default=500000, ge=0, le=_MAX_AMOUNT, description="The cost of losing all data.")
+    notice: Duration = Field(
+        default=timedelta(minutes=10),
+        description="The time until a person acts, unless a warm standby takes over automatically.",
+    )
+
+
+class Records(Section):
+    """For `threefold records`, which [takes back a wrong change](docs/howto/take-back-a-wrong-change.md)."""
+
+    dsn: Dsn | None = Field(
+        default=None,
+        description="The application's database, and the role that writes the old values. With the address of "
+        "[system], it follows a fail-over. If the role cannot write, an undo asks for the application's login. "
+        "Absent: that of [system]; that of [crm] for the CRM's database, or if [system] names `postgres`.",
+    )
+    password: Reference | None = Field(
+        default=None, description="The role's password. Absent: that of [system] for the same role, else ~/.pgpass."
+    )
+    work_dir: Path | None = Field(
+        default=None,
+        description="The folder for the past copy, which holds the needed tables and the log. Absent: TMPDIR, else "
+        "/var/tmp.",
+    )
+    audit: Path = Field(
+        default=Path(local_files.RECORDS_AUDIT),
+        description="The audit file, which lists each applied undo and restore.",
+    )
+    lock_timeout: Duration = Field(
+        default=timedelta(seconds=5), description="How long to wait for a row that is locked."
+    )
+    statement_timeout: Duration = Field(
+        default=timedelta(minutes=10), description="The time limit of one statement in the live database."
+    )
+    listen: Listen | None = Field(
+        default=None,
+        description="The loopback address of `threefold records serve`. Absent: the port of `[crm] records_url`, else "
+        "8090.",
+    )
+    token: Reference | None = Field(
+        default=None,
+        description="The token of its API. Without one, only its own pages are served. Absent: `[crm] records_token`.",
+    )
+
+
+class Source(Section):
+    """A [managed PostgreSQL](docs/howto/managed-postgresql.md), of which the server of [system] keeps a copy."""
+
+    dsn: Dsn = Field(
+        description="The connection string of the managed database, for a role that may replicate and is a member of "
+        "the tables' owners. It must also work on the host of the copy."
+    )
+    password: Reference | None = Field(default=None, description="That role's password.")
+    copy_user: str | None = Field(
+        default=None, description="A superuser of the server of [system]. Absent: the role of [system]."
+    )
+    copy_password: Reference | None = Field(
+        default=None, description="That superuser's password. Absent: that of [system] for the same role."
+    )
+    database: str | None = Field(
+        default=None,
+        min_length=1,
+        description="The name of the copy's database. Absent: that of the source; for `postgres`, the system's name.",
+    )
+    passwords: dict[str, Reference] | None = Field(
+        default=None, description="The password of each role that logs in to the copy."
+    )
+    replica_identity: Literal["keyless", "all", "keep"] = Field(
+        default="keyless",
+        description="Which tables of the source get REPLICA IDENTITY FULL: those without a key, all of them, or with "
+        "`keep` none.",
+    )
+    exclude_schemas: tuple[str, ...] = Field(default=(), description="Schemas that are not copied.")
+    exclude_extensions: tuple[str, ...] = Field(
+        default=(), description="Extensions that are left out, besides those that the copy's server lacks."
+    )
+    exclude_tables: tuple[str, ...] = Field(
+        default=(), description="Tables whose rows are not copied, as schema.table; `*` matches any text."
+    )
+    exclude_large_objects: bool = Field(default=False, description="Accept that large objects are not copied.")
+    interval: Duration = Field(
+        default=timedelta(seconds=10),
+        ge=timedelta(milliseconds=100),
+        description="How often the schema, the sequences and the lag are read.",
+    )
+    max_lag: Duration = Field(
+        default=timedelta(seconds=60), description="A copy that is further behind is unprotected."
+    )
+    compare_every: Duration = Field(
+        default=timedelta(hours=24), description="How often each table's row count and checksum are compared."
+    )
+    sequence_margin: int = Field(default=1000, ge=0, description="How many values each sequence skips at a promotion.")
 
 
 class System(Section):

@@ -5,13 +5,13 @@ path whenever it changes, in an *entry* of the set's *journal*. Each start of an
 time to time, a *manifest* replaces the journal so far.
 
 **The format.** object_keys.py lists the objects, version.py defines a version (with attributes.py), and objects.py the
-entries and manifests (with notices.py). set_stores.py reads and creates these objects on two of three stores.
+entries and manifests (with objects.py). set_stores.py reads and creates these objects on two of three stores.
 
 **Storing a file.** journal_writer.py begins a run, which fences the earlier agent, and appends the entries. packing.py
 puts their content into packs.
 
 **Restoring a file.** catalogue.py loads the newest manifest and, with journal.py, the entries after it, into a
-temporary database (version_table.py, or block_table.py for the agent). choice.py decides which version of each path
+temporary database (version_table.py, or version_table.py for the agent). choice.py decides which version of each path
 belongs to a recovery's target, and explains why that keeps the promise. moment_format.py encodes such a target.
 chunk_opener.py verifies the content, and protect/files/restoring/restore.py writes it.
 

@@ -21,14 +21,22 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
 from threefold.storage.files import object_keys, objects
-from threefold.storage.files.block_table import BlockTable
 from threefold.storage.files.choice import Chooser, Chosen, Lineage, Moment, as_tree
 from threefold.storage.files.journal import WINDOW, RewoundError, Slot, copies_of, read_journal
-from threefold.storage.files.notices import Notice, NoticeKind
-from threefold.storage.files.objects import ChunkRow, Container, Entry, Manifest, Place, Summary, Unstored
+from threefold.storage.files.objects import (
+    ChunkRow,
+    Container,
+    Entry,
+    Manifest,
+    Notice,
+    NoticeKind,
+    Place,
+    Summary,
+    Unstored,
+)
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, microseconds, split, time_of
-from threefold.storage.files.version_table import VersionTable
+from threefold.storage.files.version_table import BlockTable, VersionTable
 from threefold.storage.quorum.parts import part_of, timeline_of
 from threefold.storage.stores.store import Unknown, Unreadable
 

@@ -21,8 +21,7 @@ from threefold.storage.files import version as versions
 from threefold.storage.files.catalogue import Catalogue, newer_manifest, open_catalogue, set_aside
 from threefold.storage.files.choice import SHORTLY_US, Gap, Horizon, Retention
 from threefold.storage.files.journal import read_journal
-from threefold.storage.files.notices import NoticeKind
-from threefold.storage.files.objects import ChunkRow, Container, Manifest
+from threefold.storage.files.objects import ChunkRow, Container, Manifest, NoticeKind
 from threefold.storage.files.packing import Packer
 from threefold.storage.files.set_stores import SetStores, read_groups
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer

@@ -41,8 +41,7 @@ from threefold.storage.stores.store import (
     list_keys,
 )
 from threefold.storage.stores.strays import is_stray
-from threefold.storage.vault.third_copies import ThirdCopies
-from threefold.storage.vault.uploads import Uploads
+from threefold.storage.vault.uploads import ThirdCopies, Uploads
 
 T = TypeVar("T")
 

@@ -1,9 +1,19 @@
-"""The versions and chunk locations of a set in a temporary SQLite file, so that memory does not grow with them."""
+"""The versions and chunk locations of a set in a temporary SQLite file, so that memory does not grow with them.
+
+`BlockTable` is a `VersionTable` that loads a large set quickly. The agent uses it, because commits wait for its start.
+SQLite takes several microseconds to insert or read a row. A manifest and a first copy have their versions in tree
+order, so `add` keeps some hundred neighbours together as one *block*. The key ranges of the blocks do not overlap.
+All other versions are rows, also within the range of a block, and each read merges the two by the versions' numbers.
+
+A block also has the status of its versions in one piece. A scan that finds no change therefore never decodes a record.
+"""
 
 from __future__ import annotations
 
+import marshal
 import sqlite3
 import threading
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import chain, count, groupby, islice
@@ -26,6 +36,15 @@ PRAGMA page_size = 16384;
 PRAGMA cache_size = -16000;
 CREATE TABLE versions (key BLOB, number INTEGER, record BLOB, PRIMARY KEY (key, number)) WITHOUT ROWID;
 CREATE TABLE chunks (name BLOB PRIMARY KEY, container, offset, stored, size) WITHOUT ROWID;
+"""
+
+
+_BLOCK_VERSIONS: Final = 256
+_BETWEEN_KEYS: Final = b"/"  # no sort key contains it
+_WITHOUT_REFERENCES: Final = 2  # this version of marshal is the fastest way to store lists of bytes
+_BLOCK_FROM: Final = """
+SELECT number, keys, stats, records FROM blocks
+WHERE last = (SELECT min(last) FROM blocks WHERE last >= ?) AND first < ?
 """
 
 
@@ -181,3 +200,143 @@ class VersionTable(Scratch):
             first = last + b"\0"
             yield [row for row in rows if row[0] != last] + self.query(statement, last, first, -1)
         yield rows
+
+
+class _Block(Page):
+    """The versions in one row of the table ``blocks``. They have consecutive numbers from ``number`` on."""
+
+    def __init__(self, number: int, keys: bytes, stats: bytes, records: bytes) -> None:
+        """Take the columns of the row. ``records`` stays encoded until it is needed."""
+        super().__init__(keys.split(_BETWEEN_KEYS), [])
+        self.stats = stats
+        self._number = number
+        self._encoded = records
+
+    @cached_property
+    def records(self) -> list[bytes]:
+        """Return the record of each version. The first use decodes them."""
+        records: list[bytes] = marshal.loads(self._encoded)  # noqa: S302 - written by `BlockTable`
+        return records
+
+    def rows(self, first: int = 0, end: int | None = None) -> Iterator[Row]:
+        """Return the block's versions from index ``first`` to before ``end``, as rows of key, number and record."""
+        return zip(self.keys[first:end], count(self._number + first), self.records[first:end])
+
+    def part(self, first: int, end: int) -> Page:
+        """Return the block's versions from index ``first`` to before ``end`` as a page."""
+        if end - first == len(self.keys):
+            return self
+        return Page(self.keys[first:end], self.records[first:end])
+
+
+class BlockTable(VersionTable):
+    """A table of versions that keeps runs of neighbouring paths together as blocks, to load a large set quickly.
+
+    Only `add` changes the blocks, and no other thread may use the table during that call. `replace` leaves the earlier
+    versions that are in blocks. They come before the new ones.
+    """
+
+    def __init__(self) -> None:
+        """Create an empty temporary table of versions, with a second table for the blocks."""
+        super().__init__()
+        self.query("CREATE TABLE blocks (first BLOB, last BLOB UNIQUE, number, keys, stats, records)")
+        self._indexing, self._has_inodes = threading.Lock(), False
+        self._last_read: _Block | None = None  # a scan asks for neighbouring paths, and decoding a block is slow
+
+    def add(self, records: bytes) -> None:
+        """Add the versions of an entry or of a manifest's piece: as blocks, and a small remainder as rows."""
+        keys, parts = versions.split_all(records)
+        if keys != sorted(keys):
+            in_order = sorted(zip(keys, parts, strict=True), key=itemgetter(0))  # versions of a path keep their order
+            keys = [key for key, _ in in_order]
+            parts = [record for _, record in in_order]
+        first = 0
+        while len(keys) - first >= _BLOCK_VERSIONS // 4:
+            last_key = keys[min(first + _BLOCK_VERSIONS, len(keys)) - 1]
+            end = bisect_right(keys, last_key)  # all versions of a path are in one block
+            self._add_block(Page(keys[first:end], parts[first:end]))
+            first = end
+        self._insert(zip(keys[first:], self._numbers, parts[first:], strict=False))
+
+    def _add_block(self, block: Page) -> None:
+        """Store a block so that the key ranges of all blocks stay apart.
+
+        If it overlaps several blocks, its versions are stored as rows instead. A single block that it overlaps is
+        turned into rows.
+        """
+        first, last, self._last_read = block.keys[0], block.keys[-1], None
+        following = self.query("SELECT first, last FROM blocks WHERE last >= ? ORDER BY last LIMIT 2", first)
+        overlapped = [end for start, end in following if start <= last]
+        if len(overlapped) > 1:
+            self._insert(zip(block.keys, self._numbers, block.records, strict=False))
+            return
+        if overlapped and (other := self._block_from(first)):  # its few keys may span the whole set
+            self._insert(other.rows())
+            self.query("DELETE FROM blocks WHERE last = ?", overlapped[0])
+        number = next(self._numbers)
+        self._numbers = count(number + len(block.keys))
+        columns = number, _BETWEEN_KEYS.join(block.keys), block.stats, marshal.dumps(block.records, _WITHOUT_REFERENCES)
+        self.query("INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?)", first, last, *columns)
+        self._has_inodes = False
+
+    def _block_from(self, key: bytes, end: bytes = versions.below(b"")[1]) -> _Block | None:
+        """Return the first block whose range overlaps the keys from ``key`` to before ``end``."""
+        found = self.query(_BLOCK_FROM, key, end)
+        return _Block(*found[0]) if found else None
+
+    def _blocks(self, first: bytes, end: bytes) -> Iterator[_Block]:
+        """Yield, in order, the blocks whose ranges overlap the keys from ``first`` to before ``end``."""
+        while first < end and (block := self._block_from(first, end)):
+            yield block
+            first = block.keys[-1] + b"\0"
+
+    def records(self, path: bytes) -> list[bytes]:
+        """Return the records of all versions of a path, from its block and from rows, in the order of adding."""
+        key, block = versions.sort_key(path), self._last_read
+        if block is None or not block.keys[0] <= key <= block.keys[-1]:
+            if (block := self._block_from(key, key + b"\0")) is None:
+                return super().records(path)
+            self._last_read = block
+        rows = self.query("SELECT key, number, record FROM versions WHERE key = ?", key)
+        rows += block.rows(bisect_left(block.keys, key), bisect_right(block.keys, key))
+        return [record for _, _, record in sorted(rows)]
+
+    def deletions(self) -> int:
+        """Count the versions that delete a path, in blocks and in rows."""
+        blocks = self._blocks(*versions.below(b""))
+        return super().deletions() + sum(
+            versions.kinds_in(block.stats).count(versions.Kind.DELETED) for block in blocks
+        )
+
+    def paths_with_inode(self, inode: int) -> list[bytes]:
+        """Return the paths that have a version with this inode number. The first call builds an index."""
+        with self._indexing:
+            if not self._has_inodes:
+                self._index_inodes()
+        rows = self.query("SELECT key FROM block_inodes WHERE inode = ?", inode.to_bytes(8))
+        return list(dict.fromkeys([*(key.replace(b"\0", b"/") for (key,) in rows), *super().paths_with_inode(inode)]))
+
+    def _index_inodes(self) -> None:
+        """Build an SQLite index from inode numbers to paths, with which `paths_with_inode` finds a file's other names.
+
+        The index covers the versions that are packed into blocks, which SQLite cannot search by inode.
+        """
+        inode_of = itemgetter(slice(versions.INODE_AT, versions.INODE_AT + 8))
+        self.query("DROP TABLE IF EXISTS block_inodes")
+        self.query("CREATE TABLE block_inodes (inode BLOB, key BLOB)")
+        for block in self._blocks(*versions.below(b"")):
+            inodes = map(bytearray, map(inode_of, block.records))
+            self.write("INSERT INTO block_inodes VALUES (?, ?)", zip(inodes, map(bytearray, block.keys), strict=True))
+        self.query("CREATE INDEX by_inode ON block_inodes (inode)")
+        self._has_inodes = True
+
+    def _pages(self, first: bytes, end: bytes) -> Iterator[Page]:
+        """Yield the versions with keys from ``first`` to before ``end`` in pages, merging blocks and rows in order."""
+        for block in self._blocks(first, end):
+            at, block_end = bisect_left(block.keys, first), min(end, block.keys[-1] + b"\0")
+            for rows in filter(None, self._rows(first, block_end)):
+                before, at = at, bisect_right(block.keys, rows[-1][0])
+                yield page_of(sorted([*block.rows(before, at), *rows]))
+            yield block.part(at, bisect_left(block.keys, block_end))
+            first = block_end
+        yield from super()._pages(first, end)

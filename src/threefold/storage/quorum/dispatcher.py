@@ -1,7 +1,7 @@
 """Decides when each store gets which of the appender's objects. Pure.
 
 The order of need is: unsettled entries to two stores, then third copies and bundles, then segments. On a fast line all
-of them go immediately. While the log *catches up* on a full line (line_budget.py), one store rests (resting.py),
+of them go immediately. While the log *catches up* on a full line (line_budget.py), one store rests (third_copy.py),
 and everything but unsettled entries waits.
 
 Nothing here decides what is settled. Whatever this module holds back, the protocol sees only a slow store.
@@ -21,10 +21,9 @@ from threefold.storage.quorum.line_budget import LineBudget
 from threefold.storage.quorum.object_keys import bundled_slot_keys
 from threefold.storage.quorum.objects import Frame, Header
 from threefold.storage.quorum.requests import Create, Read
-from threefold.storage.quorum.resting import Resting
 from threefold.storage.quorum.send_queue import QueuedObject, SendQueue
 from threefold.storage.quorum.short_bundles import ShortBundler
-from threefold.storage.quorum.third_copy import ThirdCopy
+from threefold.storage.quorum.third_copy import Resting, ThirdCopy
 from threefold.storage.terms import StoreTerms
 
 _LATE_FACTOR: Final = 4  # the second copy of an entry may take so many times longer than the first

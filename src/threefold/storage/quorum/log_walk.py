@@ -383,7 +383,8 @@ def _decide_slot(scope: Scope, view: SlotView, judge: Judge, after_segment: int)
 def _adopt_together(scope: Scope, views: list[SlotView]) -> Procedure[None]:
     """Copy in one round trip the entries that the take-over's judge would copy one after the other.
 
-    A store that rested lacks the entries of several seconds (resting.py). The judge decides each slot where this fails.
+    A store that rested lacks the entries of several seconds (third_copy.py). The judge decides each slot where this
+    fails.
     """
     adopted = takewhile(lambda view: view.entry is not None, views)
     lacking = [(view, view.entry.body) for view in adopted if view.entry and view.lacks_a_copy(scope)]

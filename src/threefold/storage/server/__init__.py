@@ -4,14 +4,14 @@ Begin with engine.py, which has the operations on objects and the rule that ever
 It records each change with journal.py, in the files of journal_file.py, whose format is in journal_format.py and
 entries.py. catalog.py is the index in memory, which replay.py rebuilds at a start, and compaction.py frees the space of
 dead records. Large objects are files of their own, in blobs.py. disk.py has the durable file operations, and
-link_count.py helps to notice that the data folder was emptied.
+journal_file.py helps to notice that the data folder was emptied.
 
 A request arrives in http.py, as a `Request` of messages.py, and app.py handles it. sigv4.py verifies its signature with
-the keys of credentials.py, and throttle.py delays the answer if that fails. payload.py verifies the body, with
-aws_chunked.py and checksums.py, and transfer.py writes a large body to its file. s3.py parses and formats S3's names,
-errors and XML. multipart.py and uploads.py handle uploads in parts. The creates that commits wait for can instead
+the keys of credentials.py, and app.py delays the answer if that fails. payload.py verifies the body, with
+aws_chunked.py and payload.py, and payload.py writes a large body to its file. s3.py parses and formats S3's names,
+errors and XML. multipart.py and multipart.py handle uploads in parts. The creates that commits wait for can instead
 arrive through frame_stream.py.
 
-serve.py puts these parts together and runs the process, and metrics.py reports its state. reserve.py decides what a
+serve.py puts these parts together and runs the process, and serve.py reports its state. engine.py decides what a
 full disk still takes.
 """

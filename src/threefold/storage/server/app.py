@@ -3,6 +3,11 @@
 A request is processed only after its signature was verified. Then its body is read, up to a size limit, and its digest
 is checked. Errors without a definite meaning (a damaged object, a failing disk) are returned as 5xx, so that a client
 does not mistake them for "not found".
+
+The responses to failed authentication are delayed, so that guessing credentials is slow and uses few resources.
+Only failed requests are delayed. Requests with valid credentials never wait, even if they come from the same address as
+an attacker. Otherwise an attacker could stop the log from reaching this store. The delay doubles with each failure of
+an address and expires with time. The number of delayed responses is limited.
 """
 
 from __future__ import annotations
@@ -11,6 +16,7 @@ import errno
 import hashlib
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -21,17 +27,23 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.storage.room import ROOM_HEADER
-from threefold.storage.server import checksums, s3
+from threefold.storage.server import payload as checksums
+from threefold.storage.server import s3
 from threefold.storage.server.disk import Vanished
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import INLINE, LOCK_MODES, CatalogEntry
 from threefold.storage.server.messages import Disconnected, HttpResponse, Request
 from threefold.storage.server.multipart import Multipart
-from threefold.storage.server.payload import Payload, named
+from threefold.storage.server.payload import Payload, named, receive, wire_bytes_max
 from threefold.storage.server.s3 import S3Error, bad_request, disk_full, slow_down
 from threefold.storage.server.sigv4 import SIGNED_CHUNKS, Credentials, SignatureError, Verifier
-from threefold.storage.server.throttle import HELD_MAX, Throttle
-from threefold.storage.server.transfer import receive, wire_bytes_max
+
+FREE_FAILURES = 5
+HOLD_FIRST_S = 0.1
+HOLD_MAX_S = 3.0
+EXPIRY_S = 60.0
+ADDRESSES_MAX = 10_000
+HELD_MAX = 256
 
 _XML = ("content-type", "application/xml")
 _KEPT_HEADERS = frozenset(
@@ -49,6 +61,26 @@ _LIST_MAX = 1000
 _DOCUMENT_BYTES_MAX = 2 << 20
 _ATTRIBUTES_BYTES_MAX = 8 << 10
 _FILE_MEMORY_BYTES = 4 << 20  # the memory that one large put may use
+
+
+class Throttle:
+    """Counts the recent failed authentications of each client address, and computes how long to delay the next."""
+
+    def __init__(self) -> None:
+        self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
+
+    def failed(self, address: str, now: float) -> float:
+        """Record a failed authentication from ``address``, and return how many seconds its response is delayed.
+
+        ``now`` is the time of a monotonic clock.
+        """
+        count, last = self._failures.pop(address, (0, now))
+        count = 1 if now - last > EXPIRY_S else count + 1
+        self._failures[address] = (count, now)
+        if len(self._failures) > ADDRESSES_MAX:
+            self._failures.popitem(last=False)
+        over = count - FREE_FAILURES
+        return 0.0 if over <= 0 else min(HOLD_MAX_S, HOLD_FIRST_S * 2.0 ** min(over - 1, 10))
 
 
 @dataclass(frozen=True, slots=True)

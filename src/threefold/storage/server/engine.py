@@ -3,7 +3,7 @@
     DIR/LOCK                 flock: one process owns the folder
     DIR/journal/*.journal    every change, and small objects themselves (journal_format.py)
     DIR/objects/??/*         large objects (blobs.py)
-    DIR/uploads/             parts of multipart uploads in progress (uploads.py)
+    DIR/uploads/             parts of multipart uploads in progress (multipart.py)
 
 **Invariant: every response reflects only durable state.** A decision (does the key exist?) and the resulting append
 happen in one event-loop iteration, so that no other request can intervene. The records on which the decision depends
@@ -12,15 +12,20 @@ durable, and a new object can be read only when it is durable.
 
 By default, an object is small if it has up to 256 KiB. A start removes unfinished uploads. Keys never become file
 names.
+
+A full disk has a reserve (``--min-free``).
+`threefold prune` has to write before it may delete. Only its objects may use the reserve, so the log cannot use it up.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
@@ -43,7 +48,6 @@ from threefold.storage.server.entries import (
 from threefold.storage.server.journal import DurableCallback, Journal
 from threefold.storage.server.journal_format import RecordKind
 from threefold.storage.server.replay import open_journal
-from threefold.storage.server.reserve import is_mark, reserve_for_rewrites, usable_reserve
 from threefold.storage.server.s3 import (
     Precondition,
     S3Error,
@@ -54,8 +58,31 @@ from threefold.storage.server.s3 import (
     precondition_failed,
 )
 
+_MARK_OR_INTENT: Final = re.compile(r"(^|/)prune/\d{8}T[^/]+$")
+# Old versions of files become unneeded only by a new manifest, which has a claim and packs of its own.
+_FILES_MANIFEST: Final = re.compile(r"(^|/)files/((claims|manifests)/[^/]+/|packs/[^/]+/m)[^/]+$")
+_REPACKED: Final = re.compile(r"(^|/)(packs/[^/]+-r|snapshots/[^/]+\.\d{4}-[0-9a-f]{8})$")  # upkeep/prune/repack.py
+
 _NOWHERE = JournalPosition(0, 0, 0, 0, 0, 0, 0)
 _TICK_S = 1.0
+
+
+def usable_reserve(key: str, reserve_bytes: int) -> int:
+    """Return how many bytes of the reserve a put of ``key`` may use."""
+    if is_mark(key):
+        return reserve_bytes
+    is_rewritten = _FILES_MANIFEST.search(key) or _REPACKED.search(key)
+    return reserve_for_rewrites(reserve_bytes) if is_rewritten else 0
+
+
+def reserve_for_rewrites(reserve_bytes: int) -> int:
+    """Return the part of the reserve for a prune's new packs and manifests. The rest stays for marks and deletes."""
+    return reserve_bytes // 2
+
+
+def is_mark(key: str) -> bool:
+    """Decide whether ``key`` is a mark or a delete intent of a prune (vault/delete_intents.py), under any prefix."""
+    return _MARK_OR_INTENT.search(key) is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +91,7 @@ class EngineOptions:
 
     ``journal_file_bytes`` is the size of one journal file. An object larger than ``inline_bytes_max`` gets a file of
     its own. With less free space than ``min_free_bytes``, puts are refused. Deletes, compaction and restarts use that
-    reserve, and so do the objects that a prune writes before it deletes (reserve.py).
+    reserve, and so do the objects that a prune writes before it deletes (engine.py).
     """
 
     journal_file_bytes: int = 16 << 20

@@ -1,4 +1,4 @@
-"""Starts the server, runs it until a signal arrives, and shuts it down cleanly.
+"""Starts the server with its metrics, runs it until a signal arrives, and shuts it down cleanly.
 
 The server is one process, so that a kill -9 or SIGSTOP affects the whole store: an event loop for HTTP, one thread for
 the journal, and a few for large files. If the journal fails (failed fdatasync, emptied folder), the requests in
@@ -13,9 +13,11 @@ import gc
 import ipaddress
 import os
 import resource
+import shutil
 import signal
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -25,20 +27,52 @@ import uvloop
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.network.tls import ServerCertificate
+from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.protocols import frames
 from threefold.storage.server import credentials, s3
 from threefold.storage.server.app import App, AppOptions
+from threefold.storage.server.disk import free_bytes
 from threefold.storage.server.engine import Engine, EngineOptions
 from threefold.storage.server.frame_stream import FrameStreams
 from threefold.storage.server.http import HEAD_TIMEOUT_S, Connection, HttpServer
-from threefold.storage.server.metrics import StorageMetrics
+
+FREE = Metric("threefold_storage_free_bytes", "Free space on the disk of the data folder.")
+SIZE = Metric("threefold_storage_size_bytes", "Size of the disk of the data folder.")
+RESERVE = Metric("threefold_storage_min_free_bytes", "With less free space, the server refuses writes.")
+REQUESTS = Metric("threefold_storage_requests_total", "HTTP requests. A frame stream counts once.", "counter")
+
 
 _DRAIN_S = 5.0
 _FAILURE_DRAIN_S = 0.5
 _BACKLOG = 512
 _GC_THRESHOLD = 50_000
 _SWITCH_INTERVAL_S = 0.0005  # the journal's thread waits no longer than this for the interpreter after a sync
+
+
+class StorageMetrics:
+    """Reports the request count, the disk space and the readiness of a running storage server."""
+
+    def __init__(self, engine: Engine, server: HttpServer) -> None:
+        self._engine = engine
+        self._server = server
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield the current values of the server's metrics. Those of the disk are left out if it cannot be read."""
+        yield REQUESTS.of(self._server.requests)
+        yield RESERVE.of(self._engine.options.min_free_bytes)
+        with suppress(OSError):
+            disk = shutil.disk_usage(self._engine.data_dir)
+            yield FREE.of(disk.free)
+            yield SIZE.of(disk.total)
+
+    def not_ready(self) -> str:
+        """Return why the server cannot accept writes, such as a full disk, or "" if it is ready."""
+        try:
+            return "" if free_bytes(self._engine.data_dir) > self._engine.options.min_free_bytes else "the disk is full"
+        except OSError as error:
+            return f"cannot read the data folder: {error.strerror}"
+
 
 # Publishes the metrics of the server on this port while the context is open.
 PublishMetrics = Callable[[StorageMetrics, int], contextlib.AbstractAsyncContextManager[None]]

@@ -9,7 +9,7 @@ A commit waits for the creates of storage/quorum/log_writer.py. They go to Three
 frame_stream.py, and otherwise through remote.py. On S3 with fixed credentials, remote.py sends small creates with
 s3_direct.py over the connections of http_pool.py, large creates with s3_bulk.py, and retention locks with s3_lock.py.
 The library obstore sends all other requests. redirect.py finds a bucket that has another address. environment.py hides
-foreign environment variables from obstore, and google_credentials.py explains why it refuses Google's credentials.
+foreign environment variables from obstore, and clients.py explains why it refuses Google's credentials.
 
 Four modules make a slow line work. connections.py asks the kernel about progress and delay. With that, transfer.py
 decides when a request is late, patience.py lengthens the callers' time limits, and downlink.py holds back the reads of
@@ -17,7 +17,7 @@ further copies.
 
 The package connecting decides when and where a connection is opened, for all processes of the machine.
 
-Three wrappers have the same interface as a store: observed.py measures the requests for health.py and traffic.py,
+Three wrappers have the same interface as a store: observed.py measures the requests for health.py and health.py,
 locking.py adds retention locks, and retrying.py repeats throttled requests during a check. new_keys.py gives an
 observed store another client when its access key has changed. store_time.py asks for the stores' time.
 
@@ -26,7 +26,7 @@ verified copy from the fastest store. fan_out.py queries all stores with a deadl
 objects in which processes report their state. reserve.py keeps room for a prune on a store with a quota.
 
 probe.py tests whether a store may vote, and lock_proof.py whether its retention locks hold. keeping_probe.py tests
-whether it keeps deleted objects (keeping.py), and keeping_rules.py judges a bucket's answers. After an attack,
+whether it keeps deleted objects (keeping.py), and keeping.py judges a bucket's answers. After an attack,
 recover/attack/unhide uses versions.py and object_version.py to bring back the objects that a versioned bucket hides.
 past.py uses them, and sftp/kept.py, to show a store as it was at an earlier time.
 """

@@ -1,4 +1,4 @@
-"""Counts the requests and failures of each store, and keeps its recent latencies. Pure; fed by observed.py.
+"""Counts the requests, bytes and failures of each store, and keeps its recent latencies. Pure; fed by observed.py.
 
 The figures are shown to operators and score the stores. They never affect correctness. Only small transfers count as
 latency, because the time of a large one depends on the network bandwidth.
@@ -144,3 +144,18 @@ def _latency(operation: StoreOperation, samples: _Samples, now: float) -> Latenc
 def _percentile(ascending: list[float], percent: int) -> float:
     """Return a percentile of sorted values by the nearest-rank method, or 0 for an empty list."""
     return ascending[max(0, -(-len(ascending) * percent // 100) - 1)] if ascending else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Traffic:
+    """The requests to one store for one operation and purpose. The purpose is the first part of the keys."""
+
+    store: str
+    operation: StoreOperation
+    purpose: str
+    requests: int
+    unknown: int  # requests without a definite answer
+    bytes_out: int  # to the store
+    bytes_in: int
+    large_bytes: int = 0  # bytes of large transfers, included above; they show the network bandwidth
+    large_seconds: float = 0.0  # duration of these transfers

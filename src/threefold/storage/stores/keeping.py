@@ -1,17 +1,32 @@
-"""What a store does with the objects that this site's own keys delete or overwrite. Pure.
+"""Decides whether a store keeps the objects that this site's own keys delete or overwrite, and for how long. Pure.
 
 A store *keeps* if such an object stays there for a period that those keys cannot shorten. With two such stores, the
 data survives an attacker who takes the site (docs/howto/survive-an-attack.md).
+
+For an S3 bucket with versions, keeping_probe.py collects the answers. A bucket counts as keeping only if it has refused
+each request by which the key could destroy a version.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from enum import Enum, auto
 from typing import Final
+from xml.etree import ElementTree as ET
+
+from threefold.storage.kinds import KINDS
 
 ATTACK_PAGE: Final = "docs/howto/survive-an-attack.md"
 DEFAULT_PERIOD: Final = timedelta(days=14)
+
+
+GUIDE: Final = "docs/tutorial/install.md#4-create-the-bucket"
+_POLICY_HINT: Final = f"give its key only the policy of {GUIDE}"
+_RULES_HINT: Final = f"give the bucket only the lifecycle rules of {GUIDE}"
+_BEACONS: Final = "beacons"
+_NOT_FOR_RECOVERY: Final = frozenset({_BEACONS, "probe"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,3 +42,138 @@ class Keeping:
     kept_bytes: int | None = None  # a lower bound for the deleted objects that it has; None if it does not tell
     why: str = ""
     hint: str = ""
+
+
+class Right(Enum):
+    """What a bucket's answer shows about one permission of the key."""
+
+    DENIED = auto()
+    GRANTED = auto()
+    UNCLEAR = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """A lifecycle rule."""
+
+    prefix: str
+    version_days: int | None  # after which it removes an old version
+    expires_objects: bool  # whether it also deletes current objects
+
+    def covers(self, folder: str) -> bool:
+        """Return whether the rule applies to any key that begins with ``folder``."""
+        return folder.startswith(self.prefix) or self.prefix.startswith(folder)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BucketAnswers:
+    """What the probe has found in a bucket with versions."""
+
+    root: str  # the beginning of the store's keys in the bucket
+    dangers: Mapping[str, Right]  # by words that continue "the key can"
+    force_deletes: bool  # MinIO's forced delete has removed a version
+    reads_versions: bool
+    rules: tuple[Rule, ...] | None  # None if they cannot be read
+    is_minio: bool = False
+
+
+def parse_rules(document: bytes, *, with_disabled: bool = False) -> tuple[Rule, ...] | None:
+    """Return the rules of a lifecycle configuration that can apply to Threefold's objects, or None if it is invalid."""
+    try:
+        root = ET.fromstring(document)  # noqa: S314 - expat limits the expansion of entities
+        wanted = [each for each in root.findall("{*}Rule") if with_disabled or each.findtext("{*}Status") == "Enabled"]
+        # Threefold's objects have no tags.
+        rules = tuple(_rule(each) for each in wanted if not each.findtext(".//{*}Tag/{*}Key"))
+    except (ET.ParseError, ValueError):
+        return None
+    return rules if "Lifecycle" in root.tag else None
+
+
+def _rule(element: ET.Element) -> Rule:
+    """Read one rule. MinIO can also expire versions by their number alone, or together with their delete marker."""
+    days = []
+    if (noncurrent := element.find("{*}NoncurrentVersionExpiration")) is not None:
+        days.append(int(noncurrent.findtext("{*}NoncurrentDays") or 0))
+    if with_marker := element.findtext("{*}DelMarkerExpiration/{*}Days"):
+        days.append(int(with_marker))
+
+    age = int(element.findtext("{*}Expiration/{*}Days") or 0)
+    return Rule(
+        prefix="".join(each.text or "" for each in element.findall(".//{*}Prefix")),
+        version_days=min(days, default=None),
+        expires_objects=age > 0 or bool(element.findtext("{*}Expiration/{*}Date")),
+    )
+
+
+def kept_days(rules: Iterable[Rule], root: str) -> int | None:
+    """Return for how many days the rules keep each old version that a recovery needs, or None for no limit."""
+    return min(
+        (each.version_days for each in _for_recovery(rules, root) if each.version_days is not None), default=None
+    )
+
+
+def _for_recovery(rules: Iterable[Rule], root: str) -> list[Rule]:
+    """Return the rules that apply to objects which a recovery needs."""
+    folders = [root + kind.prefix for kind in KINDS if kind.prefix not in _NOT_FOR_RECOVERY]
+    return [rule for rule in rules if any(map(rule.covers, folders))]
+
+
+def judge_bucket(store: str, found: BucketAnswers) -> Keeping:
+    """Decide whether a bucket with versions keeps.
+
+    The period is also given for one that does not keep, because its old versions take room all the same.
+    """
+    answer = period_by_rules(store, found.root, found.rules)
+    if danger := _danger(found, answer.period):
+        keeps, why, hint = danger
+        return replace(answer, keeps=keeps, why=why, hint=hint)
+    why, hint = _remark(found, answer.period)
+    return replace(answer, keeps=True, why=why, hint=hint)
+
+
+def period_by_rules(store: str, root: str, rules: tuple[Rule, ...] | None) -> Keeping:
+    """Return how long a bucket has its old versions, by the shortest rule. It stays open whether the bucket keeps."""
+    if rules is None:
+        return Keeping(store=store, keeps=None)
+    days = kept_days(rules, root)
+    if days is None:
+        return Keeping(store=store, keeps=None, expires=False)
+    return Keeping(store=store, keeps=None, period=timedelta(days=days), expires=True)
+
+
+def _danger(found: BucketAnswers, period: timedelta | None) -> tuple[bool | None, str, str] | None:
+    """Return ``keeps``, ``why`` and ``hint`` for a bucket that may lose a version early, and otherwise None."""
+    granted = [what for what, right in found.dangers.items() if right is Right.GRANTED]
+    unclear = [what for what, right in found.dangers.items() if right is Right.UNCLEAR]
+    if granted:
+        return False, f"has versions, but this site's key can {granted[0]}", _POLICY_HINT
+    if found.force_deletes:
+        why = "has versions, but MinIO lets this site's key delete them by force"
+        return False, why, "use a bucket that was created with Object Lock (docs/howto/stores/README.md#minio)"
+    if any(rule.expires_objects for rule in _for_recovery(found.rules or (), found.root)):
+        return False, "has a lifecycle rule that deletes objects which are still needed", _RULES_HINT
+    if period == timedelta(0):
+        return False, "has a lifecycle rule that removes old versions whatever their age", _RULES_HINT
+    if unclear:
+        return None, f"has versions, but does not show whether this site's key can {unclear[0]}", _POLICY_HINT
+    return None
+
+
+def _remark(found: BucketAnswers, period: timedelta | None) -> tuple[str, str]:
+    """Return ``why`` and ``hint`` for a bucket that keeps. Both are empty if it is set up as the tutorial says."""
+    if found.rules is None:
+        return "keeps old versions, but this site's key cannot read for how long", _POLICY_HINT
+    if period is None:
+        return "keeps old versions forever, so it grows without limit", _RULES_HINT
+    if not found.reads_versions:
+        return "keeps old versions, but a recovery needs another key to read them", _POLICY_HINT
+
+    folder = f"{found.root}{_BEACONS}/"
+    of_beacons = [rule.version_days for rule in found.rules if folder.startswith(rule.prefix)]
+    if not any(each is not None and each <= 1 for each in of_beacons):
+        why = "also keeps thousands of needless versions of its beacons a day"
+        return why, f'use the prefix "{folder}" in the second lifecycle rule of {GUIDE}'
+    if found.is_minio:  # it takes a version's id and time from any writer, for its replication
+        why = "keeps what is deleted or overwritten, but MinIO's own requests let this site's key forge versions"
+        return why, "rely on the other two stores against an attack (docs/howto/stores/README.md#minio)"
+    return "", ""

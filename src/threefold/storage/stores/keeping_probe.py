@@ -20,10 +20,11 @@ from threefold.storage.room import ROOM_HEADER
 from threefold.storage.stores.address import StoreConfig, is_sftp, location_of
 from threefold.storage.stores.clients import signed_requests
 from threefold.storage.stores.failures import Failure, of_status
-from threefold.storage.stores.keeping import ATTACK_PAGE, Keeping
-from threefold.storage.stores.keeping_rules import (
+from threefold.storage.stores.keeping import (
+    ATTACK_PAGE,
     GUIDE,
     BucketAnswers,
+    Keeping,
     Right,
     Rule,
     judge_bucket,

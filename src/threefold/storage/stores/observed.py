@@ -19,7 +19,7 @@ from weakref import WeakSet
 from threefold.kernel.clock import Clock
 from threefold.storage.room import Room
 from threefold.storage.stores.connections import CONNECTIONS
-from threefold.storage.stores.health import SMALL, HealthBook, StoreOperation
+from threefold.storage.stores.health import SMALL, HealthBook, StoreOperation, Traffic
 from threefold.storage.stores.store import (
     CreateResult,
     CreateStream,
@@ -39,7 +39,6 @@ from threefold.storage.stores.store import (
     reported_room,
 )
 from threefold.storage.stores.strays import list_own
-from threefold.storage.stores.traffic import Traffic
 
 T = TypeVar("T")
 HANGS_S: Final = 0.9  # less than the usual timeout of one second in fan_out.py

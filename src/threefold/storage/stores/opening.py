@@ -62,7 +62,7 @@ async def await_turns(configs: Iterable[StoreConfig]) -> None:
     """
     logins = [each for each in configs if each.secret_access_key and location_of(each).scheme == "sftp"]
     if logins and CALLER.get().role.waits:
-        from threefold.storage.stores.sftp.link import await_turn  # noqa: PLC0415 (asyncssh is slow to import)
+        from threefold.storage.stores.sftp.connection import await_turn  # noqa: PLC0415 (asyncssh is slow to import)
 
         await asyncio.gather(*(await_turn(each, SystemClock()) for each in logins))
 

@@ -1,7 +1,7 @@
 """Keeps some room on each store, so that a prune can write its mark and its delete intent when the store is full.
 
-Threefold's own server keeps that room itself (server/reserve.py). Any other store gets a few objects of random bytes.
-They hold no data, so deleting them needs no intent. They are under probe/, where every access key may delete.
+Threefold's own server keeps that room itself (storage/server/engine.py). Any other store gets a few objects of random
+bytes. They hold no data, so deleting them needs no intent. They are under probe/, where every access key may delete.
 
 A waiting leader takes whatever room is freed. So the reserve has several pieces, and each is deleted only just before
 the write that needs it.

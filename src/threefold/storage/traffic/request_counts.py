@@ -17,8 +17,7 @@ from typing import Any, Final
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.storage.kinds import kind_of
-from threefold.storage.stores.health import StoreOperation
-from threefold.storage.stores.traffic import Traffic
+from threefold.storage.stores.health import StoreOperation, Traffic
 
 PREFIX: Final = "beacons/traffic-"
 _FORMAT: Final = DocumentFormat("traffic", compressed=True)

@@ -3,16 +3,17 @@
 **The format.** chunker.py cuts files into chunks and names each by its content. pack.py puts many chunks into one
 object. manifest.py defines the object that lists a snapshot's files and the location of each chunk. A manifest can also
 have the changed blocks of a file (patches.py), the server's settings (server_record.py) and its damaged pages
-(page_damage.py).
+(manifest.py).
 
 **Writing and reading.** chunk_store.py has `Vault`, which lists the snapshots, publishes a manifest, and reads chunks
 for a recovery. uploads.py brings each object to two stores, presence.py finds out which stores have one, and
-read_groups.py joins adjacent chunks into one request. protect/snapshot/run.py takes a snapshot with these.
-third_copies.py keeps the copies that outlast their writer's wait.
+pack.py joins adjacent chunks into one request. protect/snapshot/run.py takes a snapshot with these.
+uploads.py keeps the copies that outlast their writer's wait.
 postgres_manifest.py writes PostgreSQL's own backup manifest for a snapshot.
 
 **Upkeep.** retention.py decides which snapshots to keep. delete_intents.py explains why a prune and a new snapshot can
 run at the same time, and snapshot_risk.py describes what the snapshot's check can find. revisions.py names the
-manifests that a repack writes, and validation.py verifies an object before it is copied. withdrawal.py takes a manifest
-back. copy_records.py has the pins, and the record of the gaps between old copies; stored_copy_records.py reads them.
+manifests that a repack writes, and validation.py verifies an object before it is copied. snapshot_risk.py takes a
+manifest back. copy_records.py has the pins, and the record of the gaps between old copies; stored_copy_records.py reads
+them.
 """

@@ -33,10 +33,9 @@ from threefold.storage.vault.pack import ChunkLocation
 from threefold.storage.vault.pack_probe import reusable_packs
 from threefold.storage.vault.presence import Presence, presence_of
 from threefold.storage.vault.revisions import by_original, original
-from threefold.storage.vault.snapshot_risk import NeededLog, SnapshotRisk, too_few_copies
+from threefold.storage.vault.snapshot_risk import NeededLog, SnapshotRisk, too_few_copies, withdraw
 from threefold.storage.vault.stored_copy_records import read_copy_records
 from threefold.storage.vault.uploads import UPLOAD_TIMEOUT_S, Uploads
-from threefold.storage.vault.withdrawal import withdraw
 
 S = TypeVar("S")
 R = TypeVar("R")

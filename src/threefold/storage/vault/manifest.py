@@ -18,6 +18,8 @@ offset (4), stored size (4), plain size (4). The pack is an index into the list 
 
 The manifest is written last, when all its packs are on two stores and the WAL up to its stop LSN is settled. So a
 manifest is valid even if only one store has it. Pure.
+
+A snapshot that contains pages with a wrong checksum describes them in its manifest.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from __future__ import annotations
 import json
 import struct
 from base64 import b64decode, b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -35,12 +37,13 @@ import zstandard
 from threefold.kernel.crypto.keys import SEAL_OVERHEAD_BYTES, Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.storage.vault import page_damage, server_record
+from threefold.storage.vault import server_record
 from threefold.storage.vault.chunker import CHUNK_ID_BYTES
 from threefold.storage.vault.pack import ChunkLocation, pack_key
-from threefold.storage.vault.page_damage import DamagedFile
 from threefold.storage.vault.patches import Patch
 from threefold.storage.vault.server_record import ServerRecord
+
+_MAX_NAMED: Final = 3
 
 PREFIX: Final = "snapshots"
 _MAGICS: Final = {1: b"3FSN\x01\0\0\0", 2: b"3FSN\x02\0\0\0"}
@@ -49,6 +52,43 @@ HEADER_BYTES: Final = _HEADER.size
 # The size of the first read of a summary: sufficient for a few hundred tablespaces.
 SUMMARY_READ_BYTES: Final = 16 * 1024
 _RECORD: Final = struct.Struct(f">{CHUNK_ID_BYTES}sIIII")
+
+
+@dataclass(frozen=True, slots=True)
+class DamagedFile:
+    """A file of the server that has pages with a wrong checksum.
+
+    - ``path`` is as in the manifest. An empty path stands for all damaged files that are not named.
+    - ``pages`` is the number of damaged pages; there may be more.
+    - ``blocks`` are the numbers of the first damaged pages, counted from the start of the file.
+    - ``relation`` is, for example, "table public.customer in database crm", or empty if it is unknown.
+    """
+
+    path: str
+    pages: int
+    blocks: tuple[int, ...] = ()
+    relation: str = ""
+
+    def __str__(self) -> str:
+        """Describe the damage for a message, such as "table t in database d (file base/5/16384, block 7)"."""
+        if not self.path:
+            return "files that the server's log names"
+        more = f" and {self.pages - len(self.blocks)} more" if self.pages > len(self.blocks) else ""
+        where = f"file {self.path}"
+        if self.blocks:
+            where += f", block{'s' if self.pages > 1 else ''} {', '.join(map(str, self.blocks))}{more}"
+        return f"{self.relation} ({where})" if self.relation else where
+
+
+def describe(files: Sequence[DamagedFile]) -> str:
+    """Return the text with which a message names the first three damaged files, and counts the others."""
+    more = len(files) - _MAX_NAMED
+    return "; ".join(map(str, files[:_MAX_NAMED])) + (f"; and {more} more" if more > 0 else "")
+
+
+def from_json(records: Iterable[Mapping[str, Any]]) -> tuple[DamagedFile, ...]:
+    """Rebuild the list of files with damaged pages from its stored JSON form."""
+    return tuple(DamagedFile(each["path"], each["pages"], tuple(each["blocks"]), each["relation"]) for each in records)
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,5 +351,5 @@ def _summary(record: Mapping[str, Any]) -> Summary:
         files=record["files"],
         tablespaces=tuple(Tablespace(oid, location) for oid, location in record["tablespaces"]),
         part=record.get("part", 0),
-        damaged_pages=page_damage.from_json(record.get("damaged_pages", ())),
+        damaged_pages=from_json(record.get("damaged_pages", ())),
     )

@@ -13,17 +13,19 @@ the pack are complete before the first request is sent. So no nonce is ever used
 
 A restore reads chunks by range, with pack, offset and size from the manifest. The index is for readers without a
 manifest: the next snapshot after an interrupted one, and scrub.
+
+Chunks that are adjacent in a pack are grouped, so that one request reads them.
 """
 
 from __future__ import annotations
 
 import struct
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from functools import lru_cache, partial
 from io import BytesIO
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 import zstandard
 
@@ -51,6 +53,11 @@ PREFIX: Final = "packs"
 
 _CACHED_KEYS: Final = 64
 _local = threading.local()  # zstd contexts are not thread-safe
+
+
+T = TypeVar("T")
+READ_BYTES: Final = 4 * 1024 * 1024  # the maximum of one read
+OVER_BYTES: Final = 64 * 1024  # a gap up to this size is read and discarded, instead of using a second request
 
 
 class ChunkLocation(NamedTuple):
@@ -218,3 +225,33 @@ def _decompress(compressed: bytes, size: int) -> bytes:
     if len(plain) != size:
         raise Damaged(f"a chunk has {len(plain)} bytes, not {size}")
     return plain
+
+
+def adjacent_chunks(
+    chunks: Iterable[T], place: Callable[[T], ChunkLocation], *, plain_bytes: int = READ_BYTES
+) -> Iterator[list[T]]:
+    """Yield groups of adjacent chunks in the same pack, each of which one request can read.
+
+    ``place`` returns the location of a chunk, and ``chunks`` must be sorted by it. ``plain_bytes`` limits the size of a
+    group after decompression.
+    """
+    group: list[T] = []
+    plain = 0
+    for chunk in chunks:
+        location = place(chunk)
+        if group and (plain + location.size > plain_bytes or not _fits(place(group[0]), place(group[-1]), location)):
+            yield group
+            group, plain = [], 0
+        group.append(chunk)
+        plain += location.size
+    if group:
+        yield group
+
+
+def _fits(first: ChunkLocation, last: ChunkLocation, following: ChunkLocation) -> bool:
+    """Decide whether one request can read the chunk ``following`` together with those from ``first`` to ``last``."""
+    return (
+        following.pack == last.pack
+        and following.offset - last.offset - last.stored <= OVER_BYTES
+        and following.offset + following.stored - first.offset <= READ_BYTES
+    )

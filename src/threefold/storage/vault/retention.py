@@ -17,10 +17,14 @@ The newest snapshot is the one with the highest stop LSN in the newest part of t
 snapshot or now, whichever is *earlier*. So no snapshot expires because a clock is ahead, or because no new snapshots
 are taken.
 
-The rules are applied to the recorded dates and to corrected ones (dating.py), and a snapshot stays if either keeps it.
-A sudden long pause between snapshots does not count for the window: it may be a jump of a clock that the stores share.
-If no other machine confirms this one's clock, snapshots that are dated in the future stay: it may be the present date
-that is wrong.
+The rules are applied to the recorded dates and to corrected ones (retention.py), and a snapshot stays if either keeps
+it. A sudden long pause between snapshots does not count for the window: it may be a jump of a clock that the stores
+share. If no other machine confirms this one's clock, snapshots that are dated in the future stay: it may be the present
+date that is wrong.
+
+The dates of snapshots that were taken while a clock was wrong are corrected first. The order of the snapshots in the
+log depends on no clock. The functions that correct dates take them in that order, oldest first. Where a date is in
+doubt, they choose the one that keeps more.
 """
 
 from __future__ import annotations
@@ -28,12 +32,56 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 from typing import Final
 
-from threefold.storage.vault.dating import begin_despite_jumps, is_in_future, redated
 from threefold.storage.vault.manifest import Summary
 
+_TOLERANCE: Final = timedelta(hours=1)
+_DAY: Final = timedelta(days=1)
+
 _MIN_KEPT: Final = 2  # snapshots
+
+
+def is_in_future(snapshot: Summary, now: datetime) -> bool:
+    """Decide whether the snapshot is dated later than clocks usually differ."""
+    return snapshot.stopped > now + _TOLERANCE
+
+
+def redated(snapshots: Sequence[Summary], now: datetime) -> list[Summary]:
+    """Give each snapshot with an impossible date the latest possible one: that of its successor, or now.
+
+    A date is impossible if it is in the future, or before that of an earlier snapshot. For example, the days 1, 367, 3
+    become 1, 3, 3, and so do the days 1, -363, 3.
+    """
+    found: list[Summary] = []
+    waiting: list[Summary] = []
+    for snapshot in snapshots:
+        waiting.append(snapshot)
+        is_backdated = bool(found) and snapshot.stopped < found[-1].stopped - _TOLERANCE
+        if not (is_backdated or is_in_future(snapshot, now)):
+            found += [replace(each, stopped=snapshot.stopped) for each in waiting]
+            waiting = []
+    return found + [replace(each, stopped=now + _TOLERANCE) for each in waiting]
+
+
+def begin_despite_jumps(snapshots: Sequence[Summary], window: timedelta) -> datetime:
+    """Return the start of a window that ends at the last snapshot, if a long pause in it was a jump of the clock.
+
+    A pause of more than two days counts as no time, unless the pause before it was at least half as long, as
+    with weekly snapshots. Only the longest such pause counts so, and the window stays limited with any schedule.
+
+    For example, with the days 1, 2, 3, 368, 369, a window of two days begins on day 2.
+    """
+    times = [each.stopped for each in snapshots]
+    pauses = [later - earlier for earlier, later in pairwise(times)]
+    begin = times[-1] - window
+    jumps = [
+        pause
+        for index, pause in enumerate(pauses)
+        if times[index + 1] > begin and pause > 2 * max([_DAY, *pauses[:index][-1:]])
+    ]
+    return begin - max(jumps, default=timedelta())
 
 
 @dataclass(frozen=True, slots=True)

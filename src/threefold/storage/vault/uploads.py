@@ -11,6 +11,9 @@ stores/copies.py decides when each copy begins, and how it shares the line with 
 
 If the outcome of a request is unknown, the same bytes are sent again. The answer "exists" is a success if the store has
 the same bytes.
+
+`ThirdCopies` lets the third copies finish after their writer has gone on, within a limit of memory.
+A copy that does not fit is left to the leader, which fills the stores regularly (protect/leader/fill.py).
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
@@ -29,7 +32,12 @@ from threefold.kernel.process.tasks import cancel_and_free, cancel_and_wait
 from threefold.storage.stores.confirm import KeyTaken, Stored
 from threefold.storage.stores.copies import OrderedCopies, create_in_background
 from threefold.storage.stores.store import ObjectStore, Unknown
-from threefold.storage.vault.third_copies import MAX_SPARE_BYTES, ThirdCopies
+
+_MAX_BYTES: Final = 32 * 2**20
+MAX_SPARE_BYTES: Final = 128 * 2**20  # of copies that wait for the line: all that commits wait for at once
+_TASK_BYTES: Final = 64 * 1024  # limits the number of small ones, too
+_CLOSE_S: Final = 1.0
+
 
 IN_MEMORY: Final = 3
 UPLOAD_TIMEOUT_S: Final = 120.0
@@ -37,6 +45,29 @@ _GRACE_SECONDS: Final = 3.0
 _EXTRA_TIME_SHARE: Final = 0.25
 _REVIEW_S: Final = 1.0  # between two checks whether a third copy still makes progress
 _BACKOFF_SECONDS: Final = (0.1, 5.0)
+
+
+class ThirdCopies:
+    """The tasks that create third copies. Each has to end by itself if its store keeps failing."""
+
+    def __init__(self) -> None:
+        self._sizes: dict[asyncio.Task[Any], int] = {}
+        self._spare_sizes: dict[asyncio.Task[Any], int] = {}
+
+    def keep(self, task: asyncio.Task[Any], copies: OrderedCopies) -> None:
+        """Let the ``task`` for the last of the ``copies`` go on, or cancel it if too many bytes wait."""
+        sizes, limit = (self._spare_sizes, MAX_SPARE_BYTES) if copies.waits_for_line else (self._sizes, _MAX_BYTES)
+        if sum(sizes.values()) >= limit:
+            cancel_and_free(task)
+            return
+        sizes[task] = copies.size + _TASK_BYTES
+        task.add_done_callback(sizes.pop)
+
+    async def close(self) -> None:
+        """Give the unfinished copies a moment to complete, and then cancel them."""
+        if tasks := [*self._sizes, *self._spare_sizes]:
+            await asyncio.wait(tasks, timeout=_CLOSE_S)
+        await cancel_and_wait(*tasks)
 
 
 class _Upload:

@@ -19,9 +19,9 @@ from threefold.storage.quorum.recovery_reader import Extent, read_extent
 from threefold.storage.quorum.slot_view import Keep
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.storage.vault import pack as packs
-from threefold.storage.vault.absence import absent_objects, silent_stores
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
+from threefold.storage.vault.presence import absent_objects, silent_stores
 from threefold.storage.vault.revisions import original
 
 _LOG_GAP: Final = "the stores have lost a part of the log after it"

@@ -42,8 +42,7 @@ from threefold.storage.vault import manifest as manifests
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, snapshot_key
-from threefold.storage.vault.pack import ChunkLocation, PackBuilder
-from threefold.storage.vault.read_groups import adjacent_chunks
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder, adjacent_chunks
 from threefold.storage.vault.revisions import revised_id
 from threefold.storage.vault.uploads import create_with_retry
 from threefold.storage.vault.validation import check_object
@@ -194,7 +193,7 @@ class Repack:
             task.result()
 
     def _new_pack(self) -> PackBuilder:
-        """Begin an empty pack with a new id. Its suffix admits it to a full server (storage/server/reserve.py)."""
+        """Begin an empty pack with a new id. Its suffix admits it to a full server (storage/server/engine.py)."""
         return PackBuilder(packs.new_pack_id(self._clock.now(), self._clock.new_id()) + "-r", self._keyring)
 
     # --- the manifests ---

@@ -30,12 +30,11 @@ from threefold.storage.quorum.recovery_reader import Extent, expected_segments, 
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.stores.strays import is_stray, omitted_key
 from threefold.storage.vault import pack as packs
-from threefold.storage.vault.absence import silent_stores
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.manifest import Manifest, Summary, decode, snapshot_key
-from threefold.storage.vault.presence import has_one, presence_of
+from threefold.storage.vault.presence import has_one, presence_of, silent_stores
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.storage.vault.revisions import by_original, original
 from threefold.storage.vault.stored_copy_records import read_listed_records

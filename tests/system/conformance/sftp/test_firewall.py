@@ -15,7 +15,7 @@ from threefold.storage.stores.connecting.caller import connecting_as
 from threefold.storage.stores.connecting.policy import Role
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.opening import StoreConfig, await_turns, open_store
-from threefold.storage.stores.sftp import link, login
+from threefold.storage.stores.sftp import connection, login
 from threefold.storage.stores.store import ABSENT, Unknown
 
 __all__ = ["name_server"]  # a fixture
@@ -100,7 +100,7 @@ async def test_the_login_of_a_command_ends_the_pause_of_another_process(start, c
     assert "threefold check" in (await _command(server.config, role=Role.MONITOR)).hint
     assert await _command(server.config) is ABSENT
     login._experiences.update(of_resident)
-    await outlast(link._ASK_INTERVAL_S)
+    await outlast(connection._ASK_INTERVAL_S)
     assert await resident.read("format") is ABSENT
 
 

@@ -18,8 +18,8 @@ from threefold.health.requirements.activity import DAY_S
 from threefold.host.init.for_database.trial import Trial
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import milliseconds, together
-from threefold.settings.sections.places import places_of
 from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.store import places_of
 from threefold.upkeep.prune.prune_wiring import policy_of
 
 _HIGH_DELAY_S: Final = 0.1

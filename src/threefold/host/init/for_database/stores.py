@@ -22,8 +22,7 @@ from threefold.host.init.for_database.sftp_url import names_sftp
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
-from threefold.settings.sections.places import has_private_address
-from threefold.settings.sections.store import Store, problem_in
+from threefold.settings.sections.store import Store, has_private_address, problem_in
 from threefold.storage.stores.address import StoreConfig, location_of, shares_objects
 
 _PROVIDERS: Final = {"s3": "aws", "gs": "google", "az": "azure"}

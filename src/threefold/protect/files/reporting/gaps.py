@@ -17,8 +17,7 @@ from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
-from threefold.storage.files.notices import Notice, NoticeKind, Volume
-from threefold.storage.files.objects import Entry, Summary
+from threefold.storage.files.objects import Entry, Notice, NoticeKind, Summary, Volume
 from threefold.storage.files.version import shown, time_of
 from threefold.storage.quorum.parts import part_of
 

@@ -15,7 +15,7 @@ from threefold.protect.files.restoring.browse import full_name, milliseconds, st
 from threefold.protect.files.restoring.result import Listing
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chooser, Lineage, Moment
-from threefold.storage.files.notices import Notice, NoticeKind
+from threefold.storage.files.objects import Notice, NoticeKind
 from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
 from threefold.storage.quorum.parts import part_of
 

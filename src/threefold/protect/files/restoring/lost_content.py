@@ -20,7 +20,7 @@ from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, time_of
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, hangs
-from threefold.storage.vault.absence import absent_objects, silent_stores
+from threefold.storage.vault.presence import absent_objects, silent_stores
 
 
 @dataclass(frozen=True, slots=True)

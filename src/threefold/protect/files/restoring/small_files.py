@@ -28,7 +28,7 @@ from threefold.protect.files.restoring.writer import ContentWriter, WriteOptions
 from threefold.protect.files.sources.workers import Worker, WorkerEndedError, serve, worker_count
 from threefold.storage.files.chunk_opener import ChunkOpener
 from threefold.storage.files.objects import Place
-from threefold.storage.vault.read_groups import READ_BYTES
+from threefold.storage.vault.pack import READ_BYTES
 
 MIN_FILES: Final = 5000  # with fewer small files, starting the processes costs more than it saves
 _PLACE_FIELDS: Final = len(Place._fields)

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from threefold.protect.files.restoring.owners import Attributes
 from threefold.protect.files.sources.holes import BLOCK_BYTES
 from threefold.storage.files.objects import Place
-from threefold.storage.vault.read_groups import adjacent_chunks
+from threefold.storage.vault.pack import adjacent_chunks
 
 _ROWS_AT_ONCE: Final = 4096  # also limits a read of tiny or equal files
 _READ_PLAIN_BYTES: Final = 16 * 2**20

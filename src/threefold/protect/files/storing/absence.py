@@ -31,7 +31,7 @@ from threefold.protect.files.sources.source import Stat
 from threefold.protect.files.storing.later_awaited import AwaitedFiles
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files.choice import NO_LIMIT
-from threefold.storage.files.notices import Volume
+from threefold.storage.files.objects import Volume
 from threefold.storage.files.version import Kind
 
 Walk = Callable[[bytes], Iterator[tuple[bytes, Stat | OSError]]]

@@ -15,10 +15,9 @@ from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.connecting.caller import CALLER
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.connection import Connection
+from threefold.storage.stores.sftp.connection import IDLE_S, Connection, acquire_link
 from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require, require_extensions
 from threefold.storage.stores.sftp.folder import Folder, is_part_of_key, read_entries, require_synced, sync_requests
-from threefold.storage.stores.sftp.link import IDLE_S, acquire_link
 from threefold.storage.stores.sftp.login import Login, experience_of, login_of
 from threefold.storage.stores.sftp.session import Exchange
 

@@ -20,9 +20,9 @@ from threefold.storage.stores.keeping import Keeping
 from threefold.storage.stores.object_version import History, Version
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
+from threefold.storage.stores.sftp.connection import Link, acquire_link
 from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require
 from threefold.storage.stores.sftp.folder import Folder, is_part_of_key
-from threefold.storage.stores.sftp.link import Link, acquire_link
 from threefold.storage.stores.sftp.login import login_of
 from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Status
 from threefold.storage.stores.sftp.reading import read_range

@@ -17,16 +17,15 @@ from threefold.storage.room import Room
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.deleting import delete_objects
+from threefold.storage.stores.sftp.connection import Link, acquire_link
 from threefold.storage.stores.sftp.failures import INVALID, ObstructedFailure, SftpFailure, require
 from threefold.storage.stores.sftp.folder import ABANDONED_S, Folder
 from threefold.storage.stores.sftp.inspection import Inspection
-from threefold.storage.stores.sftp.link import Link, acquire_link
 from threefold.storage.stores.sftp.listing import Lister
 from threefold.storage.stores.sftp.login import login_of
 from threefold.storage.stores.sftp.reading import read_digest, read_object
 from threefold.storage.stores.sftp.session import Exchange, Session
-from threefold.storage.stores.sftp.writing import Writer
+from threefold.storage.stores.sftp.writing import Writer, delete_objects
 from threefold.storage.stores.store import CreateResult, Gone, NotLocked, Obstacle, Page, Unknown
 
 T = TypeVar("T")

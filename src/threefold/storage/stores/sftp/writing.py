@@ -1,4 +1,4 @@
-"""Creates and overwrites objects, atomically and durably, in two round trips.
+"""Creates, overwrites and deletes objects, atomically and durably. A create takes two round trips:
 
 1. *Stage*: write a temporary file, move it into the object's folder, sync it, and open the folders that lead to it.
 2. *Publish*: link the file to the object's name, and sync those folders. The link fails if the name is taken. An
@@ -9,14 +9,20 @@ is in the folder, no other client can remove that folder as empty, so the opened
 All of them are synced each time, and also before "exists": the client that made one may have died before its own sync.
 
 threefold-sftp (storage/sftp_program.py) takes these steps itself for a small object, in one round trip.
+
+Some temporary files are opened ahead, which saves a create one round trip.
+They are created beside the marker, so none can be created on a disk that lacks the marker's folder.
+
+A delete also removes the folders that become empty.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import posixpath
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -39,15 +45,59 @@ from threefold.storage.stores.sftp.failures import (
     require_extensions,
     require_rights,
 )
-from threefold.storage.stores.sftp.folder import Folder, require_synced, sync_requests
+from threefold.storage.stores.sftp.folder import ABANDONED_S, TEMPORARY, Folder, require_synced, sync_requests
 from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Reply, Request, Status
 from threefold.storage.stores.sftp.session import Exchange, Pending, Session
-from threefold.storage.stores.sftp.temporary import Spares, TemporaryFile
 from threefold.storage.stores.store import CreateResult, Full, Trouble
+
+_MAX_SPARES: Final = 32  # the log's largest window
+_MAX_OPEN_IN_SESSION: Final = 256  # many systems can share a session
 
 _FOLDER_ATTEMPTS: Final = 4  # another client can remove a new folder while it is still empty
 _ONE_TRIP_BYTES: Final = 4 * CHUNK_BYTES  # a larger body needs the window
 _NEARLY_FULL_BYTES: Final = 1 << 20  # a file system refuses writes a little before its last block
+
+_MAX_KEYS: Final = 500  # in one round trip
+_MAX_FOLDERS: Final = 8  # open at a time
+
+
+class TemporaryFile(Exchange):
+    """A new file and the requests that use it. At their end, the file loses its temporary name."""
+
+    def __init__(self, session: Session, folder: Folder) -> None:
+        """Ask the server to create the file. ``opened`` gets the reply."""
+        super().__init__(session)
+        self.name = TEMPORARY + os.urandom(12).hex()
+        self.path = f"{folder.own}/{self.name}"
+        self.finish_with(packets.remove(self.path))
+        self.opened = self.send(packets.open_new(self.path))
+
+
+class Spares:
+    """The files that one store has opened ahead. Their number grows to that of the creates in a round trip."""
+
+    def __init__(self, folder: Folder, clock: Clock) -> None:
+        self._folder = folder
+        self._clock = clock
+        self._files: deque[tuple[TemporaryFile, float]] = deque()  # each with the time until which it may be used
+
+    def take(self, session: Session) -> TemporaryFile:
+        """Return the oldest file, and open another one in its place."""
+        now = self._clock.monotonic()
+        usable_until = now + ABANDONED_S / 2
+        while self._files and (self._files[0][0].session is not session or self._files[0][1] < now):
+            self._files.popleft()[0].finish()
+        is_ready = bool(self._files) and self._files[0][0].opened.done()
+        may_grow = len(self._files) < _MAX_SPARES and len(session.exchanges) < _MAX_OPEN_IN_SESSION
+        if may_grow and not is_ready:
+            self._files.append((TemporaryFile(session, self._folder), usable_until))
+        self._files.append((TemporaryFile(session, self._folder), usable_until))
+        return self._files.popleft()[0]
+
+    def discard(self) -> None:
+        """Close and remove all files."""
+        while self._files:
+            self._files.popleft()[0].finish()
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,3 +272,44 @@ def _require_written(reply: Reply) -> None:
     if reply.status == Status.FAILURE:
         raise WriteFailure("cannot write a file")
     require(reply, "write a file")
+
+
+async def delete_objects(session: Session, folder: Folder, keys: Sequence[str]) -> None:
+    """Delete the objects that exist. If one cannot be deleted, the others are tried before SftpFailure is raised."""
+    refusals: list[tuple[str, Reply]] = []
+    for batch in _batches(keys):
+        with Exchange(session) as exchange:
+            refusals += await _delete_batch(exchange, folder, batch)
+    if refusals:
+        key, reply = refusals[0]
+        require(reply, f"delete {folder.path(key)}")
+
+
+def _batches(keys: Sequence[str]) -> Iterator[list[str]]:
+    """Divide the keys, in their order, into batches of few folders."""
+    batch: list[str] = []
+    prefixes: set[str] = set()
+    for key in keys:
+        batch.append(key)
+        prefixes.add(key.rpartition("/")[0])
+        if len(batch) == _MAX_KEYS or len(prefixes) == _MAX_FOLDERS:
+            yield batch
+            batch = []
+            prefixes = set()
+    if batch:
+        yield batch
+
+
+async def _delete_batch(exchange: Exchange, folder: Folder, keys: Sequence[str]) -> list[tuple[str, Reply]]:
+    """Delete objects in two round trips, of which the first finds the marker. Returns each refusal with its key."""
+    removes = [packets.remove(folder.path(key)) for key in keys]
+    parents = {folder.above(key)[-1] for key in keys}
+    opened = await folder.while_marked(exchange, *map(packets.open_folder, parents))
+    existing = [each for each in opened if not each.is_missing]
+    syncs = [packets.fsync(each.value()) for each in existing if each.ok]
+    deepest_first = sorted({path for key in keys for path in folder.above(key)[1:]}, reverse=True)
+    replies = await folder.while_marked(exchange, *removes, *syncs, *map(packets.rmdir, deepest_first))
+    refusals = [(key, each) for key, each in zip(keys, replies, strict=False) if not (each.ok or each.is_missing)]
+    if not refusals:
+        require_synced(existing + replies[len(removes) :][: len(syncs)])
+    return refusals
