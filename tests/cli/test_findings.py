@@ -9,7 +9,7 @@ import pytest
 
 from threefold.cli.status.all_systems import _reasons
 from threefold.health.rules.protection import Assessment, Protection
-from threefold.health.status.wording import pin_lines, snapshot_line
+from threefold.health.status.status_words import pin_lines, snapshot_line
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.storage.vault.copy_records import Pin

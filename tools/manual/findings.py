@@ -8,10 +8,10 @@ from typing import cast
 
 from tools.manual.tables import duration, table
 
-from threefold.health.checks.catalogue import checks_of
+from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
 from threefold.health.checks.finding_kinds import FINDING_KINDS, FindingKind
-from threefold.health.monitor.job_checks import JobRecords
+from threefold.health.checks.job_checks import JobRecords
 from threefold.kernel.clock import SystemClock
 from threefold.protect.reports.check_results import Check
 from threefold.settings.sections.sections import load_tables

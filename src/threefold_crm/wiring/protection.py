@@ -19,8 +19,8 @@ from typing import Final
 from threefold.features.failover.deficiency import Deficiency
 from threefold.features.undo.alerts.beacon import read_state
 from threefold.health.status.collector import read_again
-from threefold.health.status.memory import ChangeProbe, KeptLinks, StatusMemory
 from threefold.health.status.recent import MAX_AGE_S, RecentAnswers
+from threefold.health.status.status_memory import ChangeProbe, KeptLinks, StatusMemory
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.health.status.watcher import watcher_of
 from threefold.kernel.clock import Clock

@@ -12,8 +12,8 @@ from tests.support.statuses import status_of
 from threefold.cli.shared.output import Output
 from threefold.cli.up.log_printer import LogPrinter
 from threefold.cli.up.news import News
-from threefold.health.monitor.condition import SystemCondition
 from threefold.health.monitor.state_log import StateLog
+from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.judgement import Health
 from threefold.health.rules.protection import Assessment, Commits, Protection
 from threefold.kernel.output.finding import Finding, Severity

@@ -34,8 +34,8 @@ from threefold.features.console.next_action import (
 from threefold.features.drill.reports.schedule import History
 from threefold.features.failover.switching.steps import Switches
 from threefold.health.rules.protection import LeaderSeen
-from threefold.health.status.all_systems import unknown_status
 from threefold.health.status.drills import DrillStatus
+from threefold.health.status.several_systems import unknown_status
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import BadInput
 

@@ -19,7 +19,7 @@ from tests.support.waiting import HANG_S, Polls, outlast, until
 from threefold.features.console import systems
 from threefold.features.console.systems import CURRENT_S, System, Systems
 from threefold.features.failover.agent_beacon import AgentStatus, write_agent
-from threefold.health.status import memory
+from threefold.health.status import status_memory
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto import keyfile, wrapped_keys
@@ -64,7 +64,7 @@ def _through(stack: ExitStack, here: Site) -> tuple[Path, dict[str, FaultProxy]]
 
 async def test_requests_are_few_and_a_silent_store_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(systems, "_MIN_RARE_S", 10 * HANG_S)
-    monkeypatch.setattr(memory, "_SILENT_FOR_S", 10 * HANG_S)
+    monkeypatch.setattr(status_memory, "_SILENT_FOR_S", 10 * HANG_S)
     async with site() as here:
         await here.protect()
         await here.done("snapshot")

@@ -8,7 +8,7 @@ from tests.support.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.support.monitoring.scraping import WAIT_S, answers, start
 from tests.support.sites.protect_process import Site, site, until
 from threefold.health.alerts.fault_beacons import read_entries
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.facts.store_access import StoreAccess
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.storage.memory import MemoryStore
 from threefold.health.checks import conditional_create, disks, receivers, unlogged
-from threefold.health.monitor.job_checks import JobChecks
-from threefold.health.monitor.stored_facts import NEVER, Snapshots
+from threefold.health.checks.job_checks import JobChecks
+from threefold.health.facts.fact_table import NEVER, Snapshots
 from threefold.health.status.recent import RecentAnswers
 from threefold.health.status.status_checks import read_findings
 from threefold.kernel.clock import SystemClock

@@ -146,7 +146,7 @@ async def test_the_heartbeat_names_warnings_and_pauses_for_worse(
         """The simulated system has no snapshot, which would pause the heartbeat."""
 
     monkeypatch.setattr(heartbeat, "call_heartbeat", call)
-    monkeypatch.setattr("threefold.health.monitor.slow_facts.read_snapshots", unknown)
+    monkeypatch.setattr("threefold.health.facts.fact_cache.read_snapshots", unknown)
     leader = Leader(world)
     leader.answer, leader.monitor.heartbeat = [finding], heartbeat.Heartbeat(str, 10)
     await world.after(5)

@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.statuses import status_of
 from tests.support.storage.stored_data import KEYRING
-from threefold.health.monitor.condition import condition_of
 from threefold.health.monitor.faults import of_stores
+from threefold.health.monitor.system_condition import condition_of
 from threefold.kernel.crypto.sealed_document import NONCE_BYTES
 from threefold.protect.reports.leader_beacon import decode, encode
 from threefold.protect.reports.leader_feed import LeaderFeed

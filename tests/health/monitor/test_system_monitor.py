@@ -11,10 +11,10 @@ from tests.support.monitoring.simulation import KEYRING, NAMES, WAITING, Node, W
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import outlast
 from threefold.features.failover.agent_beacon import AgentStatus, write_agent
-from threefold.health.monitor import slow_facts
+from threefold.health.facts import fact_cache
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.site_faults import Archiver, SiteFaults
 from threefold.health.monitor.source_fault import SourceFault
-from threefold.health.monitor.store_access import StoreAccess
 from threefold.kernel.clock import SystemClock
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LEADER
@@ -139,9 +139,9 @@ async def test_an_idle_leader_reads_the_drills_at_each_refresh(monkeypatch: pyte
         reads.append(access)
         return object()
 
-    monkeypatch.setattr(slow_facts, "read_drills", read_drills)
+    monkeypatch.setattr(fact_cache, "read_drills", read_drills)
     stores, clock = {name: MemoryStore(name) for name in NAMES}, SystemClock()
-    facts, access = slow_facts.SlowFacts(clock), StoreAccess(stores, KEYRING, HealthBook(NAMES), clock)
+    facts, access = fact_cache.SlowFacts(clock), StoreAccess(stores, KEYRING, HealthBook(NAMES), clock)
     for _ in range(2):
         await facts.refresh(access, lambda: asyncio.sleep(0), 300, idle_since=0)
         await outlast(300)

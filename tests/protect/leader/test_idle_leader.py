@@ -18,7 +18,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
 from threefold.features.undo.alerts.follower import LogFollower, PrimaryEnd
 from threefold.features.undo.session import LiveDatabase
-from threefold.health.monitor.condition import condition_of
+from threefold.health.monitor.system_condition import condition_of
 from threefold.health.rules.protection import Commits, Protection, StoreSeen, assess
 from threefold.health.status.collector import read_protection
 from threefold.health.status.seen import leader_seen

@@ -13,7 +13,7 @@ from threefold.health.rules.files_condition import WantedSet, assess_files
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, Protection
 from threefold.health.status.json_form import systems_json
-from threefold.health.status.wording import store_state
+from threefold.health.status.status_words import store_state
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.commit_wait import GOES_ON, WAIT, CommitReport, Effect, commit_finding, stalled_agent
 from threefold.protect.production.life import shows_life

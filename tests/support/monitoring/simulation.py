@@ -13,9 +13,9 @@ import pytest
 
 from tests.support.storage.memory import MemoryStore
 from threefold.health.alerts.notifier import Notifier
+from threefold.health.checks.job_checks import JobChecks, JobRecords
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.check_runner import CheckRunner
-from threefold.health.monitor.job_checks import JobChecks, JobRecords
-from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.monitor.system_monitor import MonitorLimits, SystemMonitor
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring

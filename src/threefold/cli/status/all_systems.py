@@ -12,8 +12,8 @@ from threefold.cli.status.files import coloured
 from threefold.cli.status.view import indented
 from threefold.health.rules.cause_words import plain
 from threefold.health.rules.protection import GRAVEST
+from threefold.health.status.status_words import systems_summary
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.wording import systems_summary
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import plural
 

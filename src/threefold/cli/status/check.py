@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from threefold.health.rules.protection import Protection
+from threefold.health.status.status_words import protected_text, state_text, with_start
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.wording import protected_text, state_text, with_start
 from threefold.kernel.output.finding import Finding
 from threefold.protect.reports.lost_commits import LossState, remedy
 

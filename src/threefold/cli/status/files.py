@@ -11,8 +11,8 @@ from rich.markup import escape
 from threefold.cli.shared.words import table
 from threefold.health.requirements.applications import NO_FILES, without_files
 from threefold.health.rules.protection import Protection
+from threefold.health.status.status_words import TONES, Tone, files_remarks, files_rpo_text
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.wording import TONES, Tone, files_remarks, files_rpo_text
 from threefold.kernel.output.words import size
 from threefold.protect.applications.left_out import DATABASE
 

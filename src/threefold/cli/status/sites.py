@@ -8,8 +8,8 @@ from rich.table import Table
 from threefold.cli.shared.words import table
 from threefold.cli.status.files import COLOURS
 from threefold.health.status import site_words
+from threefold.health.status.status_words import StatusLine
 from threefold.health.status.system_status import Sites
-from threefold.health.status.wording import StatusLine
 
 
 def sites_lines(sites: Sites) -> list[Table | str]:

@@ -21,10 +21,10 @@ from threefold.cli.status.sites import sites_lines
 from threefold.health.rules.cause_words import plain, what_happened, with_one_restart
 from threefold.health.rules.causes import ERASED, Event, events_of
 from threefold.health.rules.protection import Assessment
-from threefold.health.status import wording
+from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import long_log, unsized_sets
+from threefold.health.status.status_words import StatusLine, Tone, loss_sentence, recovery_would_fail
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
-from threefold.health.status.wording import StatusLine, Tone, loss_sentence, recovery_would_fail
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Origin
 from threefold.kernel.output.notes import Doubt, StoreAway
@@ -58,7 +58,7 @@ def protection_lines(
         if stopped_folder is not None and event.origin is Origin.STORES:
             cause = "`threefold up` is not running, so its stores do not answer"
             remedy = f"threefold up {quote(str(stopped_folder))}"
-        since = wording.since(event.cause, status.at)
+        since = status_words.since(event.cause, status.at)
         lines.append(_further_cause(cause, since) if lines else _headline(status, cause, since))
         lines += [*_store_reasons(event, status), *_hint(remedy)]
         for finding in _own_faults(event):
@@ -88,12 +88,12 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
         return [*lines, *sites, *view.mass_change_lines(whole.watcher)]  # the rest is unknown for the same cause
     lines += view.markup(_snapshot_lines(whole, with_routine=with_routine))
     if with_routine and status.drills and status.assessment.holds:
-        lines += view.markup(wording.drill_lines(status.drills))
+        lines += view.markup(status_words.drill_lines(status.drills))
     lines += view.host_lines([each for each in status.hosts if each.role is Role.UNKNOWN])
     lines += [*sites_lines(status.sites), *view.mass_change_lines(whole.watcher)]
     if not origins & {Origin.SERVICE, Origin.DATABASE}:
         is_starting = not with_routine and not whole.watcher.beacon.trouble
-        faults = [each for each in wording.watcher_lines(whole.watcher) if each.tone is not Tone.GOOD]
+        faults = [each for each in status_words.watcher_lines(whole.watcher) if each.tone is not Tone.GOOD]
         lines += [] if is_starting else view.markup(faults)
     return lines
 
@@ -117,7 +117,7 @@ def _doubts(whole: SystemStatus, notes: Sequence[str]) -> list[str]:
 
 def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
     """Say what users notice, the state, and its first cause."""
-    first, assessment = wording.headline(status), status.assessment
+    first, assessment = status_words.headline(status), status.assessment
     alarm = "Work goes on unprotected" if assessment.goes_on else first.alarm
     assurance = first.text.removesuffix(assessment.reasons[0].text)
     state = f"[{COLOURS[first.tone]}]{first.state}[/]" + (f" since {since}" if since else "")
@@ -196,7 +196,7 @@ def _time_lines(outlook: Outlook | None) -> list[str]:
 def _snapshot_lines(whole: SystemStatus, *, with_routine: bool) -> list[StatusLine]:
     """Name the last snapshot, or what is wrong with the snapshots."""
     points = whole.points
-    line, pins = wording.snapshot_line(points), wording.pin_lines(points)
+    line, pins = status_words.snapshot_line(points), status_words.pin_lines(points)
     if isinstance(points, ThreefoldError):
         return [line]
     if not points.catalogue.summaries:

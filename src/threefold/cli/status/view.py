@@ -17,12 +17,12 @@ from threefold.cli.status.files import COLOURS, files_lines
 from threefold.cli.status.sites import sites_lines
 from threefold.features.undo.alerts.beacon import Alert
 from threefold.health.rules.protection import Assessment, LeaderSeen, StoreSeen
-from threefold.health.status import wording
+from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import LONG_LOG_HINT, basis, long_log
 from threefold.health.status.standing_form import open_fork_text
+from threefold.health.status.status_words import StatusLine, Tone
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.health.status.watcher import Watcher
-from threefold.health.status.wording import StatusLine, Tone
 from threefold.kernel.output.finding import Severity
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.host_choice import HostState, Role
@@ -49,7 +49,7 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
             f"    threefold up {quote(str(stopped_folder))}",
         ]
     if leader is not None and seen is not None:
-        lines.append(_leader_table(leader, seen, wording.rpo_text(status)))
+        lines.append(_leader_table(leader, seen, status_words.rpo_text(status)))
         lines.append(_stores_table(leader, status.stores, lives=seen.lives))
     if status.manager is not None:
         lines.append(f"The primary is a node of the {escape(str(status.manager))}.")
@@ -60,8 +60,8 @@ def other_lines(whole: SystemStatus) -> list[RenderableType]:
     status = whole.protection
     if status.standing.reasons:
         return []
-    drills = wording.drill_lines(status.drills) if status.drills else []
-    snapshots = [wording.snapshot_line(whole.points), *wording.pin_lines(whole.points)]
+    drills = status_words.drill_lines(status.drills) if status.drills else []
+    snapshots = [status_words.snapshot_line(whole.points), *status_words.pin_lines(whole.points)]
     lines = [*markup(snapshots), *_outlook_lines(whole.outlook), *markup(drills)]
     return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
 
@@ -93,12 +93,12 @@ def fork_lines(status: ProtectionStatus) -> list[str]:
 
 def title(status: ProtectionStatus) -> str:
     """Name the system and its site."""
-    site = wording.site_name(status)
+    site = status_words.site_name(status)
     return f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
 
 
 def headline(status: ProtectionStatus) -> str:
-    first = wording.headline(status)
+    first = status_words.headline(status)
     since = f" since {first.since}" if first.since else ""
     alarm = f"[bold red]{first.alarm}.[/] " if first.alarm else ""
     return f"{alarm}{title(status)}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}"
@@ -109,7 +109,7 @@ def _reasons(assessment: Assessment, now: datetime) -> list[str]:
     lines = []
     for index, reason in enumerate(assessment.reasons):
         if index:
-            lines.append(f"  {escape(wording.with_start(reason, now))}")
+            lines.append(f"  {escape(status_words.with_start(reason, now))}")
         if reason.remedy:
             lines.append(f"  [bold]hint:[/] {indented(reason.remedy)}")
     lines += [f"  [bold]way out:[/] {escape(each)}" for each in assessment.way_out.splitlines()]
@@ -153,7 +153,7 @@ def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives:
     rows = table("store", "state", "wrote", "put p50", "p99", "waiting", "to fill", "puts", spare=("p99", "puts"))
     for line in leader.stores:
         store = observed.get(line.name)
-        state = wording.store_state(line, store, leader, lives=lives)
+        state = status_words.store_state(line, store, leader, lives=lives)
         wrote = "" if store is None or store.wrote_s is None else f"{duration(store.wrote_s)} ago"
         rows.add_row(
             line.name,
@@ -169,7 +169,7 @@ def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives:
 
 
 def _watcher_lines(watcher: Watcher) -> list[str]:
-    return [*mass_change_lines(watcher), *markup(wording.watcher_lines(watcher))]
+    return [*mass_change_lines(watcher), *markup(status_words.watcher_lines(watcher))]
 
 
 def mass_change_lines(watcher: Watcher) -> list[str]:

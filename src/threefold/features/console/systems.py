@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from threefold.features.undo.alerts.beacon import read_state
-from threefold.health.monitor.store_access import StoreAccess
-from threefold.health.monitor.stored_facts import Snapshots, read_snapshots
-from threefold.health.status.all_systems import unknown_status
+from threefold.health.facts.fact_table import Snapshots, read_snapshots
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.status.collector import read_again
+from threefold.health.status.several_systems import unknown_status
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.health.status.watcher import Watcher, watcher_of
 from threefold.host.serving.open_system import OpenSystem, SharedBySystems

@@ -10,7 +10,7 @@ import re
 from typing import Final, NamedTuple
 
 from threefold.features.failover.switching.steps import StepKind
-from threefold.health.status.wording import StatusLine
+from threefold.health.status.status_words import StatusLine
 
 
 class Term(NamedTuple):

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import psutil
 
 from threefold.health.alerts.fault_log import FaultEntry, entry_from
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.majority import QUORUM

@@ -8,8 +8,8 @@ from typing import Final
 
 from threefold.health.alerts.notifier import Notifier
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor import faults
-from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.rules.health_settings import setup_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError

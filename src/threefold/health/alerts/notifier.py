@@ -23,8 +23,8 @@ from threefold.health.alerts.fault_beacons import SenderLock, read_entries, writ
 from threefold.health.alerts.fault_log import FaultEntry, FaultLog
 from threefold.health.alerts.local_log import LocalLog
 from threefold.health.alerts.messages import fault_message
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.fault_times import OUTAGE, FaultTimes
-from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.rules.causes import interrupts
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import Finding, Severity

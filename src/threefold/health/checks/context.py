@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
+from threefold.health.checks.job_checks import JobRecords
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.checks.store_room import KeptOnServers
-from threefold.health.monitor.job_checks import JobRecords
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.survival import Kept

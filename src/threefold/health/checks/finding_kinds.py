@@ -1,4 +1,4 @@
-"""Describes each kind of finding that a check of catalogue.py can report to the running system.
+"""Describes each kind of finding that a check of check_list.py can report to the running system.
 
 `make reference` writes this table into docs/reference/checks.md. No command imports it: a finding brings its own cause
 and remedy, which name the store, table or file that is concerned.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.health.checks.context import Context
-from threefold.health.monitor.job_checks import known
+from threefold.health.checks.job_checks import known
 from threefold.kernel.output.finding import Finding
 from threefold.upkeep.lost_data.findings import integrity_findings
 

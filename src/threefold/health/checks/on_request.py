@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from threefold.health.checks.catalogue import checks_of
+from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
+from threefold.health.checks.job_checks import JobRecords
 from threefold.health.checks.subjects import store_named_in
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.check_runner import attempt
-from threefold.health.monitor.job_checks import JobRecords
-from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.rules.causes import ERASED
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity

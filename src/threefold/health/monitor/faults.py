@@ -11,7 +11,7 @@ from math import isinf
 from typing import TYPE_CHECKING, Final
 
 from threefold.features.drill.reports.schedule import DrillSchedule
-from threefold.health.monitor.condition import SystemCondition
+from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.judgement import Setup, missing_guard
 from threefold.health.rules.protection import Commits
 from threefold.kernel.output.finding import Finding, Phrase, Severity
@@ -23,7 +23,7 @@ from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 
 if TYPE_CHECKING:  # the files agent needs none of what this imports
-    from threefold.health.monitor.stored_facts import Drills
+    from threefold.health.facts.fact_table import Drills
 
 _STORE: Final = "store/"
 _FIRST_TASK_GRACE_S: Final = 3600.0

@@ -7,8 +7,8 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from threefold.health.monitor.slow_facts import Cached
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.facts.fact_cache import Cached
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.rules.files_condition import (
     BeaconSeen,
     Cause,

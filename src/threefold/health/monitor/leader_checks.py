@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.health.checks.catalogue import checks_of
+from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
+from threefold.health.checks.job_checks import JobRecords
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.monitor.check_runner import CheckRunner
-from threefold.health.monitor.job_checks import JobRecords
 from threefold.health.monitor.system_monitor import SystemMonitor
 from threefold.health.rules.judged_sets import wanted_sets
 from threefold.protect.primary.active_site import PrimaryAddress

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample

@@ -13,13 +13,13 @@ from threefold.features.drill.reports_wiring import schedule_of
 from threefold.health.alerts.alerts_wiring import check_secrets, heartbeat_url, receivers_of
 from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.check_runner import CheckRunner
-from threefold.health.monitor.condition import WorkFailure
 from threefold.health.monitor.endpoint import Endpoint, serve_metrics
 from threefold.health.monitor.files_faults import FilesFaults
 from threefold.health.monitor.site_faults import SiteFaults
 from threefold.health.monitor.source_fault import SourceFault
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.monitor.system_condition import WorkFailure
 from threefold.health.monitor.system_monitor import MonitorLimits, SystemMonitor
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judged_sets import wanted_sets

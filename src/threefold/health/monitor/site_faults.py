@@ -10,7 +10,7 @@ from math import inf
 from typing import Final
 
 from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.sql import read_only_session

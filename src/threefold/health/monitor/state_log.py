@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from threefold.health.monitor.condition import SystemCondition
+from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.cause_words import what_happened
 from threefold.health.rules.causes import ERASED, events_of
 from threefold.kernel.output import state_events

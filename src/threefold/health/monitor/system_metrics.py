@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from threefold.health.monitor.condition import SystemCondition
-from threefold.health.monitor.slow_facts import SlowFacts
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.facts.fact_cache import SlowFacts
+from threefold.health.facts.store_access import StoreAccess
+from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.protection import Protection
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.protect.reports.leader_beacon import LeaderStatus

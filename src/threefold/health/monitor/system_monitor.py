@@ -18,17 +18,17 @@ from threefold.features.drill.reports.schedule import DrillSchedule
 from threefold.health.alerts.event_rules import View
 from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifier import Notifier, receiver_of
+from threefold.health.facts.fact_cache import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor import faults, guard_faults, system_metrics
 from threefold.health.monitor.check_runner import CheckRunner
-from threefold.health.monitor.condition import SystemCondition, WorkFailure, commits_of, condition_of
 from threefold.health.monitor.fault_times import FaultTimer, StartGrace
 from threefold.health.monitor.files_faults import FilesFaults
 from threefold.health.monitor.loss_watch import LossWatch
 from threefold.health.monitor.site_faults import SiteFaults
-from threefold.health.monitor.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.health.monitor.source_fault import SourceFault
 from threefold.health.monitor.state_log import StateLog
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.monitor.system_condition import SystemCondition, WorkFailure, commits_of, condition_of
 from threefold.health.monitor.writable_servers import WritableServers
 from threefold.health.rules.causes import ERASED, interrupts
 from threefold.health.rules.judgement import Setup, Surroundings

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from threefold.features.drill.reports_wiring import schedule_of
 from threefold.features.failover.switching.steps import Switches
 from threefold.features.undo.alerts.beacon import read_state
-from threefold.health.checks.catalogue import checks_of
+from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
-from threefold.health.monitor.job_checks import JobRecords
+from threefold.health.checks.job_checks import JobRecords
+from threefold.health.facts.fact_table import Drills, read_drills
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.site_faults import ask_archiver
-from threefold.health.monitor.store_access import StoreAccess
-from threefold.health.monitor.stored_facts import Drills, read_drills
 from threefold.health.monitor.writable_servers import ask_hosts
 from threefold.health.rules.files_condition import BeaconSeen, SetCondition, assess_files
 from threefold.health.rules.judged_sets import wanted_sets, with_holds, with_restores
@@ -27,12 +27,12 @@ from threefold.health.rules.judgement import Core
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.conclusion import UNJUDGED, concluded, is_elsewhere
 from threefold.health.status.drills import drill_status
-from threefold.health.status.memory import GRACE_S, StatusMemory, prompt_answers
 from threefold.health.status.recent import RecentAnswers
 from threefold.health.status.recovery_outlook import outlook_by_log
 from threefold.health.status.seen import commits_seen, leader_seen, stores_seen
-from threefold.health.status.sites import active_dsn, read_sites
-from threefold.health.status.standing import (
+from threefold.health.status.sites_seen import active_dsn, read_sites
+from threefold.health.status.standing_form import StandingSeen
+from threefold.health.status.standing_seen import (
     or_remembered,
     read_despite,
     read_standing,
@@ -40,7 +40,6 @@ from threefold.health.status.standing import (
     with_open_fork,
     with_standing,
 )
-from threefold.health.status.standing_form import StandingSeen
 from threefold.health.status.status_checks import (
     ApplicationsSeen,
     read_applications,
@@ -49,6 +48,7 @@ from threefold.health.status.status_checks import (
     with_own_clock,
     without_idle_requests,
 )
+from threefold.health.status.status_memory import GRACE_S, StatusMemory, prompt_answers
 from threefold.health.status.system_status import ProtectionStatus, Sites, SystemStatus
 from threefold.health.status.watcher import WatchSeen, watcher_of
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable

@@ -12,7 +12,7 @@ from threefold.health.rules.files_condition import with_lost_data
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Assessment, Protection
-from threefold.health.status.sites import standby_findings
+from threefold.health.status.sites_seen import standby_findings
 from threefold.health.status.status_checks import ApplicationsSeen, without_measured
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.finding import Finding

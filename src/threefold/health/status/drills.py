@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from threefold.features.drill.reports.schedule import DrillSchedule, Due, History
+from threefold.health.facts.fact_table import Drills
 from threefold.health.monitor.faults import of_drills, uses_drills
-from threefold.health.monitor.stored_facts import Drills
 from threefold.kernel.output.finding import Finding
 
 

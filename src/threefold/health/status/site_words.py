@@ -6,8 +6,8 @@ from typing import Final
 
 from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus
 from threefold.features.failover.switching.steps import StepKind
+from threefold.health.status.status_words import StatusLine, Tone
 from threefold.health.status.system_status import Sites
-from threefold.health.status.wording import StatusLine, Tone
 from threefold.kernel.output.words import duration, plural
 
 _MAX_PROBLEMS: Final = 3

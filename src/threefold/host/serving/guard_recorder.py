@@ -16,8 +16,8 @@ from typing import Final
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
 from threefold.health.checks.forecast import room_text
 from threefold.health.checks.forecast_facts import read_primary_outlook
+from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor import guard_faults
-from threefold.health.monitor.store_access import StoreAccess
 from threefold.health.rules.files_condition import awaited_backlog
 from threefold.health.rules.health_settings import setup_of
 from threefold.kernel.clock import Clock

@@ -13,8 +13,8 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.health.status.memory import ChangeProbe, KeptLinks, SilentStores, StatusMemory, prompt_answers
 from threefold.health.status.recent import RecentAnswers
+from threefold.health.status.status_memory import ChangeProbe, KeptLinks, SilentStores, StatusMemory, prompt_answers
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener

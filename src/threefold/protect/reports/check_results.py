@@ -1,6 +1,6 @@
 """Defines what a check is, and how a new result replaces the previous one. Pure.
 
-health/checks/catalogue.py lists the checks. The leader runs them on schedule, and publishes their results in its
+health/checks/check_list.py lists the checks. The leader runs them on schedule, and publishes their results in its
 beacon, so that every observer shows the same findings without a request of its own.
 """
 

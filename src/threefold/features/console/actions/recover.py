@@ -16,7 +16,7 @@ from threefold.features.console.planned_recovery import (
     target_text,
 )
 from threefold.features.console.visit import Visit
-from threefold.health.status.wording import headline
+from threefold.health.status.status_words import headline
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.binaries import account

@@ -18,8 +18,8 @@ from threefold.features.console.pages.overview_flow import milliseconds, picture
 from threefold.features.console.systems import System
 from threefold.features.console.visit import SYSTEM, Visit, route
 from threefold.features.console.words import uncommon_terms
-from threefold.health.monitor.stored_facts import Snapshots
-from threefold.health.status import site_words, wording
+from threefold.health.facts.fact_table import Snapshots
+from threefold.health.status import site_words, status_words
 from threefold.health.status.setup_list import SetupItem, setup_list
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.health.status.watcher import Watcher, watcher_of
@@ -99,7 +99,7 @@ async def _live(visit: Visit) -> Response:
 
 async def _state(visit: Visit) -> Response:
     status = await visit.system.measure()
-    return visit.page("state.html", status=status, headline=status and wording.headline(status))
+    return visit.page("state.html", status=status, headline=status and status_words.headline(status))
 
 
 async def _context(system: System, wait_s: float | None) -> dict[str, Any]:
@@ -125,14 +125,14 @@ def context_of(
     """Collect what the overview shows. ``snapshots`` and ``watcher`` are None until they are read."""
     status = with_cause_first(status)
     watcher = watcher_of(watcher, status.at) if isinstance(watcher, ThreefoldError) else watcher
-    history, sites, headline = status.leader and status.leader.history, status.sites, wording.headline(status)
+    history, sites, headline = status.leader and status.leader.history, status.sites, status_words.headline(status)
     decisions = [line for agent in site_words.reporting(sites).values() for line in site_words.decision_lines(agent)]
     return {
         "status": status,
         "headline": headline,
         "explained": uncommon_terms(headline.text),
         "way_out": _way_out(headline.way_out),
-        "remarks": wording.files_remarks(status),
+        "remarks": status_words.files_remarks(status),
         "claims": status.assessment.holds,
         "offers": offers_for(status, guard_allowed=given.guard_allowed),
         "seems_lost": seems_lost(status),
@@ -146,7 +146,7 @@ def context_of(
         "drill": facts.last_drill(status),
         "charts": charts_of(history, status.at.timestamp()) if history else (),
         "changes": [(each, _around(each.at)) for each in watcher.alerts[:_MAX_CHANGES]] if watcher else [],
-        "watcher_lines": wording.watcher_lines(watcher) if watcher else [],
+        "watcher_lines": status_words.watcher_lines(watcher) if watcher else [],
     }
 
 

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
-from threefold.health.monitor.stored_facts import Snapshots
-from threefold.health.status import wording
+from threefold.health.facts.fact_table import Snapshots
+from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import basis, long_log, outlook_by_leader
+from threefold.health.status.status_words import Tone
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.wording import Tone
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import duration
 from threefold.recover.estimate.words import about
@@ -34,17 +34,17 @@ UNKNOWN: Final = Fact("unknown", Tone.UNKNOWN)
 
 def rpo(status: ProtectionStatus) -> Fact:
     if status.assessment.goes_on:
-        return Fact("new work", Tone.BAD, wording.rpo_text(status))
+        return Fact("new work", Tone.BAD, status_words.rpo_text(status))
     whole = status.assessment.protected and not status.applications
-    text = wording.rpo_text(status) if whole else wording.database_rpo_text(status)
-    if text == wording.UNKNOWN_RPO:
+    text = status_words.rpo_text(status) if whole else status_words.database_rpo_text(status)
+    if text == status_words.UNKNOWN_RPO:
         return Fact("unknown", Tone.UNKNOWN, "it cannot be measured in this state")
     value, _, note = text.replace("; ", ": ").partition(": ")
     value = "0 s" if value == "0" else value
     if whole or not (status.files or status.applications or status.leaves_out_files):
         return Fact(value, Tone.GOOD if whole else Tone.WARNING, note)
-    files = [f"files {each.wanted.name}: {wording.files_rpo_text(each)}" for each in status.files]
-    lost = ["its files would be lost"] if status.applications else [wording.LEFT_OUT_RPO] * status.leaves_out_files
+    files = [f"files {each.wanted.name}: {status_words.files_rpo_text(each)}" for each in status.files]
+    lost = ["its files would be lost"] if status.applications else [status_words.LEFT_OUT_RPO] * status.leaves_out_files
     return Fact(f"database: {value}", Tone.WARNING, "; ".join(filter(None, [note, *files, *lost])))
 
 
@@ -77,7 +77,7 @@ def last_drill(status: ProtectionStatus) -> Fact:
         return Fact("failed" if drills.history.failed else "overdue", Tone.WARNING, drills.faults[0].text)
     if passed is None:
         return Fact("none", Tone.UNKNOWN, "no drill has passed yet")
-    return Fact(_ago(passed.began, status.at), Tone.GOOD, str(wording.drill_lines(drills)[0]))
+    return Fact(_ago(passed.began, status.at), Tone.GOOD, str(status_words.drill_lines(drills)[0]))
 
 
 def _ago(at: datetime, now: datetime) -> str:

@@ -12,8 +12,8 @@ from threefold.features.failover.agent_beacon import SILENCE_S
 from threefold.health.rules.protection import GRAVEST, Protection, state_of
 from threefold.health.status import site_words
 from threefold.health.status.copy_form import copy_state
+from threefold.health.status.status_words import TONES, Tone, store_state
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.wording import TONES, Tone, store_state
 from threefold.kernel.output.words import duration, plural, size
 from threefold.protect.primary.commit_wait import Effect, effect_of
 from threefold.storage.quorum.constants import QUORUM

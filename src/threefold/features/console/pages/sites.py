@@ -16,8 +16,8 @@ from threefold.features.failover.switching import switch_words
 from threefold.features.failover.switching.steps import Switch, is_automatic
 from threefold.features.failover.switching.switch_request import bytes_behind
 from threefold.health.status import site_words
+from threefold.health.status.status_words import StatusLine
 from threefold.health.status.system_status import ProtectionStatus, Sites
-from threefold.health.status.wording import StatusLine
 from threefold.kernel.output.words import duration, size
 from threefold.protect.reports.leader_beacon import SILENCE_S
 from threefold.settings.sections.sections import Settings

@@ -13,8 +13,8 @@ from threefold.features.cost.measuring import measure_cost
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.price_table import prices_of
 from threefold.features.cost.prices import money
+from threefold.health.status.status_words import StatusLine, Tone, store_state
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.wording import StatusLine, Tone, store_state
 from threefold.kernel.output.words import exact_duration
 from threefold.recover.sheet.page import to_html
 from threefold.recover.sheet.recovery_sheet import facts_of_system, sheet_of

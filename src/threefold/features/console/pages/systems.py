@@ -11,7 +11,7 @@ from threefold.features.console.next_action import with_cause_first
 from threefold.features.console.pages import overview_facts as facts
 from threefold.features.console.visit import Visit, route
 from threefold.health.rules.protection import GRAVEST
-from threefold.health.status import wording
+from threefold.health.status import status_words
 from threefold.health.status.system_status import ProtectionStatus
 
 _PAGE_WAIT_S: Final = 1.0  # then the list appears, with grey rows for the systems that are not measured yet
@@ -28,7 +28,7 @@ class Row:
 
     name: str
     rank: tuple[bool, int, bool] = (True, len(GRAVEST) - 1, True)
-    headline: wording.Headline | None = None
+    headline: status_words.Headline | None = None
     claims: bool = False
     rpo: facts.Fact = facts.UNKNOWN
     snapshot: facts.Fact = facts.UNKNOWN
@@ -36,7 +36,7 @@ class Row:
 
 
 def row_of(status: ProtectionStatus, snapshot: facts.Fact) -> Row:
-    headline, assessment = wording.headline(with_cause_first(status)), status.assessment
+    headline, assessment = status_words.headline(with_cause_first(status)), status.assessment
     rank = not headline.alarm, GRAVEST.index(assessment.protection), not status.applications
     shown = facts.rpo(status), snapshot, facts.last_drill(status)
     return Row(status.system, rank, headline, assessment.holds, *shown)
@@ -46,7 +46,7 @@ def context_of(rows: list[Row]) -> dict[str, Any]:
     rows = sorted(rows, key=lambda row: (row.rank, row.name))
     states = (row.headline.state if row.headline else _MEASURING for row in rows)
     stopped = [row.name for row in rows if row.headline and row.headline.alarm]
-    return {"rows": rows, "summary": wording.systems_summary(states), "stopped": stopped}
+    return {"rows": rows, "summary": status_words.systems_summary(states), "stopped": stopped}
 
 
 async def _first_page(visit: Visit) -> Response:

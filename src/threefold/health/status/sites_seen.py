@@ -10,8 +10,8 @@ from functools import partial
 from threefold.features.failover.agent_beacon import AgentStatus, read_agent
 from threefold.features.failover.switching.steps import Active, Switches
 from threefold.health.monitor.site_faults import of_standbys
-from threefold.health.status.memory import StatusMemory
 from threefold.health.status.outside_watch import sentinel_hosts
+from threefold.health.status.status_memory import StatusMemory
 from threefold.health.status.system_status import Sites
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding

@@ -9,10 +9,8 @@ from math import isinf
 from typing import Any, Final, TypeVar
 
 from threefold.features.drill.reports.schedule import DrillSchedule
-from threefold.health.monitor import faults
-from threefold.health.monitor.slow_facts import Cached, SlowFacts
-from threefold.health.monitor.store_access import StoreAccess
-from threefold.health.monitor.stored_facts import (
+from threefold.health.facts.fact_cache import Cached, SlowFacts
+from threefold.health.facts.fact_table import (
     MAX_CLOCK_ERROR_S,
     NEVER,
     Drills,
@@ -21,6 +19,8 @@ from threefold.health.monitor.stored_facts import (
     read_scrub_time,
     read_snapshots,
 )
+from threefold.health.facts.store_access import StoreAccess
+from threefold.health.monitor import faults
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity

@@ -9,8 +9,7 @@ from datetime import datetime
 from math import inf
 from typing import Final, Generic, TypeVar
 
-from threefold.health.monitor.store_access import StoreAccess
-from threefold.health.monitor.stored_facts import (
+from threefold.health.facts.fact_table import (
     Drills,
     Snapshots,
     read_drills,
@@ -18,6 +17,7 @@ from threefold.health.monitor.stored_facts import (
     read_snapshots,
     read_upgrade,
 )
+from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.sql import read_only_session

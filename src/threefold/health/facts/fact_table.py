@@ -10,7 +10,7 @@ from typing import Final
 
 from threefold.features.drill.reports.schedule import History
 from threefold.features.drill.reports.stored import StoredReports
-from threefold.health.monitor.store_access import StoreAccess
+from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.majority import QUORUM
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, find_notice
 from threefold.storage.stores.beacons import read_beacon

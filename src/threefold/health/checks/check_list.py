@@ -30,7 +30,7 @@ from threefold.health.checks import (
     unlogged,
 )
 from threefold.health.checks.context import Context
-from threefold.health.monitor.job_checks import JobChecks
+from threefold.health.checks.job_checks import JobChecks
 from threefold.kernel.output.finding import Finding
 from threefold.protect.reports.check_results import Check, InStatus
 from threefold.protect.reports.line_report import TOO_SLOW
