@@ -22,11 +22,11 @@ from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import found_in
-from threefold.features.drill.drill_identity import system_id
 from threefold.postgres.server.process import Server
 from threefold.protect.files.later.record import read_state
 from threefold.protect.files.wiring.agent_wiring import set_stores
 from threefold.recover.folder.running_mark import is_present
+from threefold.recover.folder.system_id import system_id
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import NO_LIMIT, Horizon
 from threefold.storage.files.compaction import compact

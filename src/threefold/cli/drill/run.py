@@ -19,7 +19,6 @@ from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
 from threefold.features.cost.price_table import prices_of
 from threefold.features.drill import result_words, workspace
-from threefold.features.drill.drill_identity import system_id
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
 from threefold.features.drill.reports.archive import Kept
 from threefold.features.drill.reports_wiring import archive_of
@@ -33,6 +32,7 @@ from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
 from threefold.recover.folder.running_mark import present
+from threefold.recover.folder.system_id import system_id
 from threefold.settings.components import Components, open_parts
 from threefold.settings.sections.drill import DEFAULT_PLAN
 from threefold.settings.sections.sections import Settings

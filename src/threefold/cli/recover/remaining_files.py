@@ -19,11 +19,11 @@ from threefold.cli.recover.files import EarlyStart, FilesOutcome, files_recovery
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import reading_superuser
 from threefold.cli.recover.report import earlier_run_lines, files_report, without_markup
-from threefold.features.drill.drill_identity import system_id
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.recover.folder.marker import read_marker
+from threefold.recover.folder.system_id import system_id
 from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.first_checks import sole_recovery
 from threefold.recover.plan.log import only_store, open_quorum_log

@@ -18,7 +18,6 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import reading_superuser
 from threefold.cli.recover.remaining_files import continue_files
 from threefold.cli.recover.report import UNCONFIRMED_UPLOADS, recovery_report
-from threefold.features.drill.drill_identity import system_id
 from threefold.host.init.from_stores.successor import (
     has_source,
     mark_recovered,
@@ -37,6 +36,7 @@ from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.before.takeover_checks import refuse_during_switch, refuse_unless_lost
 from threefold.recover.files.file_sets import only_files_remain
 from threefold.recover.folder.marker import read_marker
+from threefold.recover.folder.system_id import system_id
 from threefold.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.recover.plan.targets import Latest
 from threefold.recover.point.kept_history import has_history

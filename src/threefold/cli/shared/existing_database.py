@@ -16,7 +16,6 @@ from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.shared.stop_commands import commands_after_stop
-from threefold.features.drill.drill_identity import system_id
 from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.init.primary_steps import release_refusal, released_names
@@ -31,6 +30,7 @@ from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.manager_advice import REMOVE_HOOK, drop_slot
 from threefold.protect.production.standing import Role
+from threefold.recover.folder.system_id import system_id
 from threefold.settings.components import active_site_reader, open_parts, primary_of
 from threefold.settings.home import Home
 

@@ -21,7 +21,6 @@ from threefold.features.drill.copy import Copy
 from threefold.features.drill.costs import Tariff
 from threefold.features.drill.criteria import Terms
 from threefold.features.drill.disaster import DisasterWatch
-from threefold.features.drill.drill_identity import system_id
 from threefold.features.drill.result import Participant, Scope
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.setup import CrmPart, DrillSetup, PlanExport
@@ -36,6 +35,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.version import version
 from threefold.postgres.conninfo import database_name
 from threefold.protect.files.wiring.referenced_sets import referenced_sets
+from threefold.recover.folder.system_id import system_id
 from threefold.settings.components import Components, journal_of
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.sections.drill import DEFAULT_PLAN, DrillPlan

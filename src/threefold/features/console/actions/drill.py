@@ -10,7 +10,6 @@ from threefold.features.console.actions.action import Action, Fields, Preview
 from threefold.features.console.jobs.record import Job
 from threefold.features.console.visit import Visit
 from threefold.features.cost.price_table import prices_of
-from threefold.features.drill.drill_identity import system_id
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
 from threefold.features.drill.result import Check
 from threefold.features.drill.result_words import needs
@@ -20,6 +19,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
 from threefold.recover.folder.running_mark import is_present
+from threefold.recover.folder.system_id import system_id
 from threefold.settings.sections.drill import DEFAULT_PLAN
 
 
