@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from threefold.kernel.majority import QUORUM
 from threefold.storage.kinds import has_key_form
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.claim import skips_numbers
+from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.objects import SEAL_BYTES
 from threefold.storage.quorum.validation import EntryFilter
 from threefold.storage.stores.store import ObjectStore
