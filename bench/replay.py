@@ -34,7 +34,7 @@ from bench.rig import Rig
 from bench.timeline import Timeline
 from threefold.host.init.create import free_ports
 from threefold.postgres.server.process import Server
-from threefold.recover.replay.fast_replay import replay_settings, sync_data_folder
+from threefold.recover.replay.private_replay import replay_settings, sync_data_folder
 
 _PRIMARY: Final = {"archive_mode": "on", "shared_buffers": "128MB", "max_wal_size": "1GB", "checkpoint_timeout": "30s"}
 _RESTORED: Final = {"archive_mode": "off", "synchronous_standby_names": "", "max_connections": "200"}

@@ -9,7 +9,7 @@ import pytest
 
 from threefold.kernel.errors import BadInput
 from threefold.postgres.binaries import Account
-from threefold.recover.machine.addresses import check_addresses
+from threefold.recover.machine.first_checks import check_addresses
 
 USER = Account("postgres", 1000, 1000)
 
@@ -43,7 +43,7 @@ def test_invalid_ports_and_addresses_are_refused() -> None:
 
 
 def test_a_port_below_1024_is_refused_without_privileges(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("threefold.recover.machine.addresses._first_unprivileged", lambda: 1024)
+    monkeypatch.setattr("threefold.recover.machine.first_checks._first_unprivileged", lambda: 1024)
     with pytest.raises(BadInput, match="port 443 is reserved"):
         check_addresses(settings(443), USER)
 

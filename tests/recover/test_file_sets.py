@@ -28,9 +28,7 @@ from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.marker import MARKER, editing_marker
 from threefold.recover.plan.targets import Immediate, Latest
 from threefold.recover.reuse.outdated import has_gone_on
-from threefold.recover.verification.findings import costs_recovery, store_of
-from threefold.recover.verification.verify import VerifyReport
-from threefold.recover.verification.verify_files import verify_set
+from threefold.recover.verification.verify import VerifyReport, costs_recovery, store_of, verify_set
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.moment_format import moment_json

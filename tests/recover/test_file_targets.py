@@ -23,7 +23,7 @@ from threefold.protect.files.restoring import disk as restore_disk
 from threefold.protect.files.restoring import room as restore_room
 from threefold.protect.files.restoring import sweep
 from threefold.protect.files.restoring.hold import Hold, check_hold, restored_to, write_hold
-from threefold.recover.files import set_paths
+from threefold.recover.files import set_restore
 from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.marker import MARKER
@@ -39,7 +39,7 @@ Mount = Callable[..., None]
 def mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mount]:
     """Mounts at a place with the given options. The database is recovered into ``data``."""
     monkeypatch.setattr("threefold.protect.files.restoring.restore.sync_file_system", lambda _: None)
-    monkeypatch.setattr(set_paths, "ends_with_container", lambda _: False)
+    monkeypatch.setattr(set_restore, "ends_with_container", lambda _: False)
     pending = {"target": "latest", "moment": moment_json(Moment(0, 1))}
     marker = {"finished": True, "finished_at": "2200-01-01T00:00:00Z", "files": pending}
     write_files(tmp_path, {f"data/{MARKER}": json.dumps(marker).encode()})
@@ -72,7 +72,7 @@ async def _recover(stores: SetStores, tmp_path: Path, **options: Any) -> Recover
 async def test_files_go_into_a_mount_point_and_nothing_there_is_lost(
     tmp_path: Path, mount: Mount, monkeypatch: pytest.MonkeyPatch, in_container: bool
 ) -> None:
-    monkeypatch.setattr(set_paths, "ends_with_container", lambda _: in_container)
+    monkeypatch.setattr(set_restore, "ends_with_container", lambda _: in_container)
     written = WrittenSet(source=str(live := tmp_path / "live"))
     await written.store({b"": FOLDER, b"key": b"old", b"same": b"1", b"a": b"2"})
     mount(live, *_disk(1))
@@ -102,7 +102,7 @@ async def test_a_mounted_file_in_a_read_only_folder_is_written_in_place(
 async def test_a_mounted_file_with_other_content_fails_each_run_until_it_is_emptied(
     tmp_path: Path, mount: Mount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(set_paths, "ends_with_container", lambda _: True)
+    monkeypatch.setattr(set_restore, "ends_with_container", lambda _: True)
     written = WrittenSet(source=str(key := tmp_path / "live/key"))
     await written.store({b"": b"stored"})
     write_files(tmp_path, {"on the host": b"fresh", "live/key": b""})

@@ -16,7 +16,7 @@ from threefold.recover.plan.replay_plan import Plan, checked_end, choose
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.log_end import _newest_commit, complete_until
 from threefold.recover.point.protected_server import LeaderReport
-from threefold.recover.wal.target_watch import TargetWatch
+from threefold.recover.wal.wal_files import TargetWatch
 
 HOUR = timedelta(hours=1)
 END = Lsn(100 * MB16)

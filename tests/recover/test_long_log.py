@@ -41,8 +41,8 @@ from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import Server
 from threefold.recover.plan.targets import Latest, Position, Time
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
-from threefold.recover.replay import fast_replay
-from threefold.recover.replay.meter import ReplayMeter
+from threefold.recover.replay import private_replay
+from threefold.recover.replay.start import ReplayMeter
 from threefold.recover.request import RecoveryRequest, ServerOptions
 from threefold.recover.run import recover
 from threefold.recover.server_settings import original_server
@@ -117,7 +117,7 @@ async def site(major=18, *, all_databases=False, **settings):
 
 @pytest.mark.parametrize("major", BOTH)
 async def test_the_log_is_replayed_while_it_is_fetched_and_the_server_gets_its_own_settings(major, monkeypatch):
-    synced, sync_paths = [], fast_replay.sync_paths
+    synced, sync_paths = [], private_replay.sync_paths
 
     def watched_sync(files, folders):
         assert postmaster_of(log.into) is None
@@ -125,7 +125,7 @@ async def test_the_log_is_replayed_while_it_is_fetched_and_the_server_gets_its_o
         synced.extend(files)
         sync_paths(files, folders)
 
-    monkeypatch.setattr(fast_replay, "sync_paths", watched_sync)
+    monkeypatch.setattr(private_replay, "sync_paths", watched_sync)
     async with site(major, fsync="on", wal_sync_method="fdatasync", synchronous_commit="local") as made:
         await made.write(70)
         for _ in range(6):  # the last commit is before the horizon
@@ -146,14 +146,14 @@ async def test_the_log_is_replayed_while_it_is_fetched_and_the_server_gets_its_o
 
 
 async def test_the_snapshot_is_synced_before_the_start_if_a_long_log_is_not_needed(monkeypatch):
-    synced, sync_paths = [], fast_replay.sync_paths
+    synced, sync_paths = [], private_replay.sync_paths
 
     def watched_sync(files, folders):
         assert not can_start(log.into)
         synced.extend(files)
         sync_paths(files, folders)
 
-    monkeypatch.setattr(fast_replay, "sync_paths", watched_sync)
+    monkeypatch.setattr(private_replay, "sync_paths", watched_sync)
     async with site() as made:
         await made.write(2)
         moment = await made.value("clock_timestamp()")
@@ -187,7 +187,7 @@ async def test_the_write_back_begins_when_the_replay_has_ended_and_takes_the_lar
     (tmp_path / "base/5/2").write_bytes(bytes(8192))
     signal = tmp_path / "recovery.signal"
     signal.touch()
-    started, start_write_back = [], fast_replay.start_write_back
+    started, start_write_back = [], private_replay.start_write_back
 
     def watched(path):
         start_write_back(path)
@@ -198,8 +198,8 @@ async def test_the_write_back_begins_when_the_replay_has_ended_and_takes_the_lar
             signal.unlink(missing_ok=True)
             await asyncio.sleep(0)
 
-    monkeypatch.setattr(fast_replay, "start_write_back", watched)
-    async with fast_replay.early_write_back(tmp_path, EndsTheReplay()):
+    monkeypatch.setattr(private_replay, "start_write_back", watched)
+    async with private_replay.early_write_back(tmp_path, EndsTheReplay()):
         await until(lambda: len(started) > 1, "a second pass")
     assert set(started) == {("1", False)}
 

@@ -8,9 +8,8 @@ from dataclasses import replace
 import pytest
 
 from threefold.postgres.collations import digests_query
-from threefold.recover.machine import packages
-from threefold.recover.machine.needs import Need, machine_needs, with_databases
-from threefold.recover.machine.packages import Installer
+from threefold.recover.machine import needs
+from threefold.recover.machine.needs import Installer, Need, machine_needs, with_databases
 from threefold.recover.machine.requirements import Effect, Offer, lacks, other_processor
 from threefold.recover.machine.sort_changes import Change, change_of, only_version_differs
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, Installation, ServerRecord, Setting
@@ -132,7 +131,7 @@ def test_the_needs_of_a_machine_leave_out_what_comes_with_postgresql():
     ],
 )
 def test_the_command_for_a_locale(locale, encoding, installer, expected):
-    assert expected in packages.for_locale(locale, encoding, installer)
+    assert expected in needs.for_locale(locale, encoding, installer)
 
 
 def test_another_processor_is_named_with_the_indexes_to_rebuild():

@@ -9,7 +9,7 @@ import pytest
 
 from threefold.kernel.clock import SystemClock
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
-from threefold.recover.server_settings.isolation import libraries_kept, switched_off
+from threefold.recover.server_settings.connections import libraries_kept, switched_off
 from threefold.recover.server_settings.original_server import SILENCE_S, decide, decide_again, sign_of_life
 
 

@@ -32,8 +32,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.recover.plan.targets import Latest
 from threefold.recover.request import RecoveryRequest, ServerOptions
 from threefold.recover.run import recover
-from threefold.recover.verification.findings import store_of
-from threefold.recover.verification.verify import verify_stored
+from threefold.recover.verification.verify import store_of, verify_stored
 from threefold.storage.vault.chunk_store import Vault
 
 

@@ -21,8 +21,8 @@ the WAL at the target, and `replay/opening.py` runs the server.
 
 The special cases add a few files each:
 
-- For a long log, `wal/horizon.py` and `wal/feed.py` say how far PostgreSQL may replay during the fetch,
-  `replay/overlap.py` makes it wait there, and `replay/fast_replay.py` chooses its settings.
+- For a long log, `wal/feed.py` and `wal/feed.py` say how far PostgreSQL may replay during the fetch,
+  `replay/overlap.py` makes it wait there, and `replay/private_replay.py` chooses its settings.
 - For `--reuse`, `reuse/old_folder.py` checks the existing database, and `reuse/replacement.py` replaces it.
 - On another machine, `machine/check.py` compares the machine with the old server, `machine/sort_changes.py` decides
   which collations differ, and `replay/indexes.py` rebuilds their indexes.

@@ -29,10 +29,10 @@ from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.replay.completion import Replay, end_at_target, prepare_early_replay, prepare_replay
-from threefold.recover.replay.fast_replay import sync_data_folder
 from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.opening import RestOfLog
 from threefold.recover.replay.overlap import StartOver
+from threefold.recover.replay.private_replay import sync_data_folder
 from threefold.recover.request import RecoveryRequest
 from threefold.recover.reuse.old_folder import OldFolder
 from threefold.recover.reuse.replacement import Replacement

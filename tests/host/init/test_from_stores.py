@@ -17,7 +17,7 @@ from threefold.cli.store import hidden_objects
 from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.features.failover.switching.steps import StepKind
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.from_stores import disks
+from threefold.host.init.from_stores import given as disks
 from threefold.host.init.from_stores.folder import draft_of, write_folder
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.init.from_stores.members import members_of, voters_among

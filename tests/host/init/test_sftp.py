@@ -14,8 +14,7 @@ from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from threefold.host.init.create import write_secret
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.sftp import sftp_store
-from threefold.host.init.for_database.sftp_url import names_sftp
+from threefold.host.init.for_database.sftp import names_sftp, sftp_store
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.systemd.system_settings import read_folder
 from threefold.kernel.crypto.keys import Keyring

@@ -11,7 +11,7 @@ OTHER_PROGRAMS = {
     "threefold/cli/service/package.py",
     "threefold/recover/machine/offer.py",
     "threefold/recover/replay/selected_databases.py",
-    "threefold/recover/server_settings/machine.py",
+    "threefold/recover/server_settings/server_files.py",
     "threefold/recover/verification/database_check.py",
     "threefold/features/managed_database/schema/dump.py",
     "threefold/kernel/version.py",

@@ -20,7 +20,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.restoring.parents import guessed_parent_notes
 from threefold.protect.files.restoring.restore import restore_files
 from threefold.protect.files.sources.source import excluding
-from threefold.recover.files.later_sets import LaterSets
+from threefold.recover.files.set_restore import LaterSets
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact

@@ -18,13 +18,14 @@ from threefold.recover.estimate.estimate import (
     Rate,
     Sizes,
     Times,
+    about,
     estimate,
     measured_times,
     rates_after,
     rates_from,
+    rates_sentences,
 )
 from threefold.recover.estimate.outlook import NO_FILES, StoredFiles, outlook_of, snapshots_of, stored_files
-from threefold.recover.estimate.words import about, rates_sentences
 from threefold.storage.vault.manifest import DamagedFile, Summary
 
 LARGE = Sizes(3 * 10**9, 2 * 10**9, 15_000, 800 * 10**6)

@@ -19,11 +19,12 @@ from threefold.host.init.create import new_passphrase, refuse_unless_new, store_
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.for_database.trial import Trial, run_trial
 from threefold.host.init.from_stores.successor import at_server_of
-from threefold.host.init.successor_folder import creating_successor, require_recovered
 from threefold.host.init.successor_stores import (
+    creating_successor,
     hand_keys_back,
     members_of,
     refuse_reuse,
+    require_recovered,
     require_revoked,
     stores_with_key,
     successor_stores,

@@ -26,15 +26,13 @@ from threefold.host.init.after_attack import steps_after_attack
 from threefold.host.init.create import refuse_unless_new
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores.credentials import add_credentials, waits_for_credentials
-from threefold.host.init.from_stores.disks import located
 from threefold.host.init.from_stores.folder import draft_of, write_folder
-from threefold.host.init.from_stores.given import GivenStore, given_stores, serving_disks
+from threefold.host.init.from_stores.given import GivenStore, given_stores, located, serving_disks
 from threefold.host.init.from_stores.members import Member, members_of, voters_among
 from threefold.host.init.from_stores.missing_secrets import OF_THE_PRIMARY, waiting_settings
-from threefold.host.init.from_stores.reading import Reading, read_system, with_last_switch
+from threefold.host.init.from_stores.reading import Reading, choose_system, read_system, with_last_switch
 from threefold.host.init.from_stores.review import Held
 from threefold.host.init.from_stores.successor import has_own_database
-from threefold.host.init.from_stores.system_choice import choose_system
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener

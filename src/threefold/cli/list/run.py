@@ -16,8 +16,7 @@ from threefold.kernel.output.words import sentence, size
 from threefold.protect.reports.lost_data import DATABASE, FILES, Integrity
 from threefold.recover.before.first_questions import recovery_points_of
 from threefold.recover.before.recovery_points import RecoveryPoints, points_json
-from threefold.recover.plan.replay_plan import segment_begin
-from threefold.recover.plan.single_moments import time_target
+from threefold.recover.plan.replay_plan import segment_begin, time_target
 from threefold.recover.point.after_upgrade import last_state_command
 from threefold.settings.components import Components
 from threefold.storage.files.set_stores import stored_sets

@@ -17,7 +17,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import sentence
 from threefold.recover.plan.histories import HistoryChoice, WantedHistory
 from threefold.recover.point.history_question import UndecidedHistories
-from threefold.recover.point.kept_history import interrupted_choice
+from threefold.recover.point.stored_histories import interrupted_choice
 from threefold.recover.request import RecoveryRequest, RecoveryResult
 
 _MAX_LINE_BYTES: Final = 4096

@@ -28,7 +28,7 @@ from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.first_checks import sole_recovery
 from threefold.recover.plan.log import only_store, open_quorum_log
 from threefold.recover.plan.targets import Latest, parse_target
-from threefold.recover.point.kept_history import saved_choice
+from threefold.recover.point.stored_histories import saved_choice
 from threefold.recover.reuse.outdated import has_committed, has_gone_on, recovered_moment, writes_log
 from threefold.settings.components import Components
 

@@ -39,7 +39,7 @@ from threefold.recover.folder.marker import read_marker
 from threefold.recover.folder.system_id import system_id
 from threefold.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.recover.plan.targets import Latest
-from threefold.recover.point.kept_history import has_history
+from threefold.recover.point.stored_histories import has_history
 from threefold.recover.request import RecoveryRequest, ServerOptions
 from threefold.recover.run import recover as recover_now
 from threefold.settings.components import Components, journal_of

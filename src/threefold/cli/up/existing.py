@@ -38,7 +38,7 @@ from threefold.health.checks.subjects import OF_A_STORE
 from threefold.health.requirements.cluster_rules import SLOT
 from threefold.health.status.json_form import status_json
 from threefold.health.status.setup_list import SetupItem, setup_list
-from threefold.host.init import slot_limit
+from threefold.host.init import primary_steps
 from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import Access
 from threefold.host.init.from_stores import successor
@@ -337,7 +337,7 @@ class ExistingPrimarySteps:
         if not await self.primary.waits_for_us():  # the last step includes the slot
             ignored = {*ignored, SLOT}
         if self._home.settings.system.max_wait is not None and await self._is_plain_and_unlimited():
-            ignored = {*ignored, slot_limit.NAME}  # the last step sets it, or shows how
+            ignored = {*ignored, primary_steps.NAME}  # the last step sets it, or shows how
         findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
         failed = [each["name"] for each in findings if each["level"] == "failed" and each["required"]]
         # A disaster may have taken a store with the primary. Two stores continue a log, but a new one needs three.

@@ -10,7 +10,7 @@ from datetime import datetime
 from rich.markup import escape
 
 from threefold.cli.up.own_primary import quoted
-from threefold.host.init import slot_limit
+from threefold.host.init import primary_steps as slot_limit
 from threefold.host.init.existing_primary import Access, ExistingPrimary
 from threefold.host.init.primary_steps import Rights, role_statements, setting_statements
 from threefold.host.up.schedule import shown

@@ -14,9 +14,14 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, sentence, size
 from threefold.recover.plan.log import OpenLog, open_quorum_log
-from threefold.recover.verification.findings import costs_recovery, problem_record, store_of
-from threefold.recover.verification.verify import VerifyReport, verify_stored
-from threefold.recover.verification.verify_files import verify_set
+from threefold.recover.verification.verify import (
+    VerifyReport,
+    costs_recovery,
+    problem_record,
+    store_of,
+    verify_set,
+    verify_stored,
+)
 from threefold.settings.components import Components
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault

@@ -26,16 +26,19 @@ from threefold.kernel.parsing.zones import check_not_repeated
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.recover.before.first_questions import points_of_all_parts
-from threefold.recover.before.periods import NOT_KEPT, nearest_recoverable, neighbours, period_at, periods_of
-from threefold.recover.before.recovery_points import RecoveryPoints
-from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, Sizes, estimate
+from threefold.recover.before.recovery_points import (
+    NOT_KEPT,
+    RecoveryPoints,
+    nearest_recoverable,
+    neighbours,
+    period_at,
+    periods_of,
+)
+from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, Sizes, about, estimate, rates_sentences
 from threefold.recover.estimate.outlook import StoredFiles, stored_files
-from threefold.recover.estimate.words import about, rates_sentences
 from threefold.recover.folder.destination import Destination, existing_parent
-from threefold.recover.plan.histories import HistoryChoice, within_fork
-from threefold.recover.plan.log_part import part_for
-from threefold.recover.plan.replay_plan import Plan, choose
-from threefold.recover.plan.single_moments import pinned_snapshot, time_target, with_exact_time
+from threefold.recover.plan.histories import HistoryChoice, part_for, within_fork
+from threefold.recover.plan.replay_plan import Plan, choose, pinned_snapshot, time_target, with_exact_time
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Target, Time, parse_target
 from threefold.recover.point.after_upgrade import programs_for
 from threefold.recover.point.history_question import HistoryFacts

@@ -9,8 +9,7 @@ from typing import Final
 from threefold.features.cost.prices import Prices, Provider, guess_note
 from threefold.features.drill.result import Cost, DrillResult, Estimate, StoreUse, Timing
 from threefold.kernel.output.words import duration, size
-from threefold.recover.estimate.estimate import Sizes, measured_times, rates_after
-from threefold.recover.estimate.words import about, rates_sentences
+from threefold.recover.estimate.estimate import Sizes, about, measured_times, rates_after, rates_sentences
 from threefold.storage.stores.health import StoreOperation, Traffic
 
 _GB: Final = 10**9

@@ -36,7 +36,7 @@ from threefold.recover.plan.log import LogExtent, LogOpener, OpenLog, open_fence
 from threefold.recover.plan.replay_plan import choose, segment_begin
 from threefold.recover.plan.targets import Latest
 from threefold.recover.point.point_search import PointSearch
-from threefold.recover.reuse.last_commit import check_last_commit
+from threefold.recover.reuse.old_folder import check_last_commit
 from threefold.recover.server_settings.configure import configure
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.snapshot.preparation import Preparation

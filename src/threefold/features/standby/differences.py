@@ -21,7 +21,7 @@ from threefold.recover.conf_files.settings_files import effective, of_file, pars
 from threefold.recover.folder.marker import read_marker
 from threefold.recover.server_settings import local_settings
 from threefold.recover.server_settings.configure import AUTO_CONF
-from threefold.recover.server_settings.machine import inspect_machine, usable_for_sockets
+from threefold.recover.server_settings.server_files import inspect_machine, usable_for_sockets
 
 SOCKETS: Final = "unix_socket_directories"
 # The values that local_settings.py chooses if a machine lacks the file or folder of a setting. The new primary may run

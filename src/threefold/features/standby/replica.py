@@ -26,7 +26,7 @@ from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import History, begins_at, parse_history
 from threefold.protect.leader.comparison import wal_of_primary
 from threefold.protect.leader.continuity import NewPart, continuation, history_mismatch, wal_diverged, wal_removed
-from threefold.recover.conf_files.managed_files import PATRONI_CACHE
+from threefold.recover.conf_files.settings_files import PATRONI_CACHE
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import Marker
 from threefold.recover.folder.writing import disk_errors

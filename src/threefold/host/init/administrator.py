@@ -1,6 +1,10 @@
 """Changes an existing primary on request, with a superuser's login that stays in this process's memory.
 
 On a node of Patroni or CloudNativePG it only prepares the role, which the replicas receive. The rest is the manager's.
+
+`lacking_grants` finds the rights that the role lacks for queries: those for the files of rows, and those that feed a
+desk. The role gets SELECT on exactly the columns that the queries read. It can read them through a base backup anyway.
+Such a right does not keep a migration from changing or dropping a column, as a view or a function would.
 """
 
 from __future__ import annotations
@@ -9,10 +13,11 @@ import asyncio
 import os
 import pwd
 import shlex
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from textwrap import shorten
 from typing import Any, Final
 
 import psycopg
@@ -20,7 +25,7 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import dict_row
 
-from threefold.host.init import slot_limit
+from threefold.host.init import primary_steps
 from threefold.host.init.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
 from threefold.host.init.primary_steps import (
     Commits,
@@ -31,7 +36,6 @@ from threefold.host.init.primary_steps import (
     setting_statements,
     wait_settings,
 )
-from threefold.host.init.row_grants import lacking_grants
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.sql_text import identifier
@@ -40,6 +44,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text
+from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Manager, Tool, recognise
 from threefold.protect.primary.manager_advice import RELOAD, admit, change, drop_slot
 from threefold.storage.vault.server_record import grant_rules, revoke_rules
@@ -69,6 +74,28 @@ WHERE user_name = ARRAY[%s] AND coalesce(to_jsonb(r)->>'file_name', file) = file
 """
 
 _Connection = psycopg.Connection[dict[str, Any]]
+
+_SCHEMA: Final = """
+SELECT nspname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relkind IN ('r', 'p') AND relname = ANY(%(tables)s)
+GROUP BY 1 HAVING count(*) = cardinality(%(tables)s::text[]) ORDER BY nspname <> 'public', 1 LIMIT 1
+"""
+_READ: Final = """
+SELECT nspname, relname, has_schema_privilege(%(role)s, n.oid, 'USAGE') AS usable,
+       count(attname) = 0 AND NOT has_any_column_privilege(%(role)s, c.oid, 'SELECT') AS lacks_table,
+       array_agg(attname::text ORDER BY attnum)
+           FILTER (WHERE NOT has_column_privilege(%(role)s, c.oid, attnum, 'SELECT')) AS lacks_columns
+FROM pg_rewrite r
+JOIN pg_depend d ON (classid, objid, refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
+JOIN pg_class c ON c.oid = refobjid AND c.oid <> ev_class
+JOIN pg_namespace n ON n.oid = relnamespace AND nspname NOT IN ('pg_catalog', 'information_schema')
+LEFT JOIN pg_attribute ON (attrelid, attnum) = (c.oid, refobjsubid)
+WHERE ev_class = 'pg_temp.threefold_query'::regclass
+GROUP BY n.oid, c.oid, nspname, relname ORDER BY 1, 2
+"""
+_CONNECT: Final = (
+    "SELECT current_database() AS name WHERE NOT has_database_privilege(%s, current_database(), 'CONNECT')"
+)
 
 
 class Administrator:
@@ -224,7 +251,7 @@ class Administrator:
     async def limit_slots(self, primary: ExistingPrimary) -> None:
         """Set max_slot_wal_keep_size from the free space of the WAL's disk, if it is unlimited. Raises Refused."""
         async with self._session(primary) as connection:
-            room = slot_limit.SlotRoom.of((await _rows(connection, slot_limit.QUERY))[0])
+            room = primary_steps.SlotRoom.of((await _rows(connection, primary_steps.QUERY))[0])
             if not room.unlimited or await _manager(connection):
                 return
             await _rows(connection, "BEGIN; CREATE TEMPORARY TABLE df (line text)")
@@ -232,10 +259,10 @@ class Administrator:
             lines = [row["line"] for row in await _rows(connection, "TABLE pg_temp.df")]
             await _rows(connection, "ROLLBACK")
             try:
-                limit = room.limit(slot_limit.free_bytes(lines))
+                limit = room.limit(primary_steps.free_bytes(lines))
             except ValueError as error:
                 raise Refused(f"cannot measure the primary's free space: {error}") from None
-            await self._apply(connection, setting_statements({slot_limit.NAME: limit}))
+            await self._apply(connection, setting_statements({primary_steps.NAME: limit}))
 
     async def drop_slot(self, primary: ExistingPrimary, slot: str) -> bool:
         """Drop the DRaaS server's slot, and return whether it existed. Raises Refused while a server uses it."""
@@ -466,3 +493,54 @@ def _rewrite_command(file: str, program: str) -> str:
         f'f=$(readlink -f {shlex.quote(file)}) && n="$f.threefold-new" && cp -p "$f" "$n" && '
         f'{program} "$f" > "$n" && sync "$n" && mv "$n" "$f" || {{ rm -f "$n"; exit 1; }}'
     )
+
+
+def lacking_grants(connection: _Connection, role: str, references: Iterable[str]) -> list[str]:
+    """List the statements for these queries, and for those of the database's application. Blocks.
+
+    ``connection`` is a superuser's, to that database. A database without a query needs no right. A query that fails
+    gives an SQL comment with the reason, and the other queries still get their rights. Raises psycopg.Error.
+    """
+    if not (queries := [*references, *_elsewhere(connection)]):
+        return []
+    rights = [f"CONNECT ON DATABASE {identifier(row['name'])}" for row in connection.execute(_CONNECT, [role])]
+    failures = []
+    for query in queries:
+        try:
+            rights += [right for table in _tables_of(connection, role, query) for right in _lacking_on_table(table)]
+        except psycopg.Error as error:
+            if connection.broken:
+                raise
+            reason = error.diag.message_primary or str(error)
+            failures.append(
+                " ".join(f"-- no rights for the query `{shorten(query, 80)}`, which fails: {reason}".split())
+            )
+    return [*(f"GRANT {each} TO {identifier(role)};" for each in dict.fromkeys(rights)), *failures]
+
+
+def _elsewhere(connection: _Connection) -> Iterator[str]:
+    for preset in presets().values():
+        if found := connection.execute(_SCHEMA, {"tables": list(preset.tables)}).fetchone():
+            files = Application(preset, connection.info.dbname, found["nspname"]).files
+            yield from (each.elsewhere for each in files if each.elsewhere)
+
+
+def _tables_of(connection: _Connection, role: str, query: str) -> list[dict[str, Any]]:
+    """Ask what a query reads, without running it as a superuser: a view that is rolled back depends on that."""
+    view = f"CREATE TEMPORARY VIEW threefold_query AS SELECT FROM (\n{query.strip().rstrip('; ')}\n) q"
+    encoding = connection.info.encoding.replace("ascii", "utf-8")  # SQL_ASCII takes any bytes
+    with connection.transaction(force_rollback=True):
+        connection.execute("SET LOCAL lock_timeout = '2s'; SET LOCAL search_path TO DEFAULT")
+        connection.execute(view.encode(encoding), binary=True)  # the extended protocol accepts only one statement
+        connection.execute("SET LOCAL search_path = pg_catalog")
+        return connection.execute(_READ, {"role": role}).fetchall()
+
+
+def _lacking_on_table(table: dict[str, Any]) -> Iterator[str]:
+    schema = identifier(table["nspname"])
+    if not table["usable"]:
+        yield f"USAGE ON SCHEMA {schema}"
+    if columns := table["lacks_columns"]:
+        yield f"SELECT ({', '.join(map(identifier, columns))}) ON {schema}.{identifier(table['relname'])}"
+    elif table["lacks_table"]:
+        yield f"SELECT ON {schema}.{identifier(table['relname'])}"

@@ -16,7 +16,7 @@ import psutil
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.health.requirements.nodes import manager_in
-from threefold.host.init import slot_limit
+from threefold.host.init import primary_steps
 from threefold.host.init.primary_steps import Commits, Rights
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
@@ -149,7 +149,7 @@ class ExistingPrimary:
     async def proposed_slot_limit(self) -> str | None:
         """Propose max_slot_wal_keep_size: None if it is set, "" if its disk is not visible. Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
-            room = slot_limit.SlotRoom.of((await sql.rows(slot_limit.QUERY))[0])
+            room = primary_steps.SlotRoom.of((await sql.rows(primary_steps.QUERY))[0])
         if not room.unlimited:
             return None
         host = self.parameters.get("host", "")

@@ -1,6 +1,16 @@
-"""Reads and writes ``postgresql.conf``, and single lines of ``pg_hba.conf``.
+"""Reads the configuration files of a data folder, and finds the one that takes a recovery's settings.
 
 Pure, except for the functions that read files.
+
+Patroni or CloudNativePG may have managed the database.
+postgresql.auto.conf would hide the manager's values, on this node and on every clone. So the settings go into a file
+that yields to the manager, and their lines in the other files become comments:
+
+- Patroni rewrites postgresql.conf, which includes postgresql.base.conf before Patroni's values. Where that file does
+  not exist, Patroni renames postgresql.conf to it (patroni.postgresql.config).
+- CloudNativePG rewrites custom.conf, which postgresql.conf includes (pkg/management/postgres/configuration.go).
+
+A server that is started by hand has the settings, and a manager that takes it over has its own.
 """
 
 from __future__ import annotations
@@ -12,6 +22,8 @@ from typing import Final
 
 from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.server.accepted_settings import setting_line
+from threefold.protect.primary.cluster_manager import Tool, recorded_manager
+from threefold.storage.vault.server_record import CONF, ServerRecord
 
 # guc-file.l: a setting a line, its name in any case, with or without =; a quote within quotes is doubled or escaped.
 _LINE = re.compile(
@@ -21,6 +33,15 @@ _LINE = re.compile(
 _ESCAPE = re.compile(r"''|\\(?:([0-7]{1,3})|(.))")
 _ESCAPED: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 _TRUST = re.compile(r"^[ \t]*local\b[^#\n]*\btrust\b", re.MULTILINE)
+
+PATRONI_BASE: Final = "postgresql.base.conf"
+PATRONI_CACHE: Final = "patroni.dynamic.json"  # with an empty DCS, Patroni prefers it to bootstrap.dcs
+OPERATOR_CONF: Final = "custom.conf"
+_OPERATOR_FILES: Final = frozenset({OPERATOR_CONF, "override.conf"})
+_OPERATOR_PROGRAMS: Final = "/controller/"
+_OPERATOR_PREFIX: Final = "cnpg."
+# What the operator forbids, or does in place of PostgreSQL.
+_OPERATOR_ONLY: Final = ("allow_alter_system", "restart_after_crash", "restore_command", "synchronized_standby_slots")
 
 
 def parse(text: str) -> Iterator[tuple[str, str]]:
@@ -95,3 +116,35 @@ def _included(file: Path, above: tuple[Path, ...], read: list[Path] | None = Non
                 yield from _included(each, (*above, file), read)
         else:
             yield name, value
+
+
+def tool_of(into: Path, record: ServerRecord | None) -> Tool | None:
+    """Find out whether Patroni or CloudNativePG managed the old server; return None if neither did.
+
+    The record is asked first. The restored files also show a Patroni that had not restarted its server yet.
+    """
+    if recorded := record and recorded_manager(record):
+        return recorded.tool
+    file = yielding_file(into)
+    # A plain server can use that name too, so look for the operator's settings, even in comments.
+    if file.name == OPERATOR_CONF:
+        return Tool.CLOUDNATIVEPG if _OPERATOR_PREFIX.encode() in file.read_bytes() else None
+    return Tool.PATRONI if file.name == PATRONI_BASE else None
+
+
+def yielding_file(into: Path) -> Path:
+    """Return the settings file whose values apply until a cluster manager takes over, and then give way to its own.
+
+    This is postgresql.base.conf for Patroni, custom.conf for CloudNativePG, and otherwise postgresql.conf.
+    """
+    names = {file.name for file in settings_files(into) if file.parent == into}
+    if PATRONI_BASE in names:
+        return into / PATRONI_BASE
+    return into / (OPERATOR_CONF if names >= _OPERATOR_FILES else CONF)
+
+
+def operator_settings(settings: Mapping[str, str]) -> Iterator[str]:
+    """Yield the names of the settings that work only in CloudNativePG's pods, or that identify its servers."""
+    yield from (name for name in settings if name in _OPERATOR_ONLY or name.startswith(_OPERATOR_PREFIX))
+    if settings.get("archive_command", "").startswith(_OPERATOR_PROGRAMS):
+        yield from ("archive_command", "archive_mode")

@@ -32,48 +32,149 @@ import google_crc32c
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
+from threefold.kernel.disk.atomic_file import replace_file
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal.layout import PAGE_BYTES, Record
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import History, parse_history
 from threefold.recover.conf_files.settings_files import effective
-from threefold.recover.eject.documents import export_documents
-from threefold.recover.eject.file_sets import ExportedSet, export_sets
-from threefold.recover.eject.old_copies import archived_log, complete_copy, copies_section
-from threefold.recover.eject.readme import SETTINGS, EjectedData, readme, sibling_folder
-from threefold.recover.eject.sort_script import SCRIPT, sort_script
-from threefold.recover.files.files_moment import newest_moment
+from threefold.recover.eject.file_sets import FILES, ExportedSet, export_sets
+from threefold.recover.eject.readme import SCRIPT, SETTINGS, EjectedData, readme, sibling_folder, sort_script
+from threefold.recover.files.files_moment import moment_of, newest_moment
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import Marker, remove_marker
 from threefold.recover.folder.writing import disk_errors, write_durably
 from threefold.recover.machine.needs import machine_needs
 from threefold.recover.machine.sort_history import later_machines
-from threefold.recover.plan.log import LogExtent, LogOpener, OpenLog, open_quorum_log
+from threefold.recover.plan.log import LogExtent, LogOpener, OpenLog, ended_at, open_quorum_log
 from threefold.recover.plan.replay_plan import choose, segment_begin
 from threefold.recover.plan.targets import Immediate, Latest
 from threefold.recover.point.log_end import last_moment
 from threefold.recover.point.stored_histories import StoredHistories
-from threefold.recover.replay.replay_control import limits_of
+from threefold.recover.replay.completion import limits_of
 from threefold.recover.server_settings import local_settings
 from threefold.recover.server_settings.configure import write_files
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.snapshot.preparation import Preparation
 from threefold.recover.wal.pg_wal import WalFiles, write_histories
+from threefold.recover.wal.stop_point import StopPoint
 from threefold.recover.wal.uncommitted import move_warnings
-from threefold.recover.wal.wal_files import prepared_wal
+from threefold.recover.wal.wal_files import place_wal, prepared_wal
 from threefold.recover.wal.wal_scan import WalScan, between, limits
 from threefold.storage.files.set_stores import stored_sets
-from threefold.storage.stores.store import ObjectStore
+from threefold.storage.quorum.documents import is_document_key, open_document
+from threefold.storage.quorum.object_keys import DOCUMENTS
+from threefold.storage.stores.store import ObjectStore, Unknown, list_keys
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
+from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.postgres_manifest import postgres_manifest
 from threefold.storage.vault.revisions import original
 from threefold.storage.vault.server_record import Collation, ServerRecord
 
 STATE: Final = "threefold-eject.json"
+
+
+async def export_documents(
+    store: ObjectStore, keyring: Keyring, to: Path, progress: Progress
+) -> tuple[int, dict[str, str]]:
+    """Write the store's documents, decrypted, into the folder ``to``, unless they are there already.
+
+    Returns how many of them the folder has, and by key why others were skipped. Raises Unavailable if the store does
+    not list them.
+    """
+    listed = await list_keys(store, DOCUMENTS)
+    if listed is None:
+        raise Unavailable(f"{store.name} does not list its documents", hint="run the command again to continue")
+    keys, exported, skipped = sorted(filter(is_document_key, listed)), 0, {}
+    if keys:
+        progress.step("eject-documents", "writing the documents", total=len(keys), unit="objects")
+    for key in keys:
+        if await asyncio.to_thread((to / key).is_file):  # a document never changes
+            exported += 1
+        elif isinstance(stored := await store.read(key), Unknown):
+            skipped[key] = stored.reason
+        elif isinstance(stored, bytes):
+            try:
+                with disk_errors(to):
+                    await asyncio.to_thread(_write, to / key, open_document(key, keyring, stored))
+                exported += 1
+            except Damaged as damage:
+                skipped[key] = damage.message
+        progress.advance(1)
+    return exported, skipped
+
+
+def _write(path: Path, body: bytes) -> None:
+    """Write an exported document atomically, and create its folder if necessary."""
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    replace_file(path, body)
+
+
+async def complete_copy(
+    vault: Vault, log: OpenLog, snapshot: Summary, records: CopyRecords, to: Path, progress: Progress
+) -> dict[str, str]:
+    """Give an exported single moment its WAL, and a pinned snapshot its files. Returns what was skipped, and why.
+
+    That WAL goes into the base backup, as with pg_basebackup. In the archive, it could replace a complete segment.
+    """
+    if snapshot.is_single:
+        await place_wal(log, snapshot, to / "base" / original(snapshot.id), progress, end=snapshot.stop)
+    if not records.names_of(snapshot.id):
+        return {}
+    return await _export_pinned_files(vault, log.extent, snapshot, to, progress)
+
+
+def archived_log(log: OpenLog, snapshots: Sequence[Summary]) -> tuple[OpenLog, list[Summary]]:
+    """Return the log for the export's archive, and the snapshots from which it can be replayed to its end.
+
+    If all snapshots are single moments, that log ends with the newest one.
+    """
+    if replayed := [each for each in snapshots if not each.is_single]:
+        return log, replayed
+    plan = choose(snapshots, log.extent, Immediate())
+    return ended_at(log, plan.timeline, plan.end), [replace(plan.snapshot, is_single=False)]
+
+
+async def _export_pinned_files(
+    vault: Vault, extent: LogExtent, snapshot: Summary, to: Path, progress: Progress
+) -> dict[str, str]:
+    """Export the application's files at the moment of a snapshot, and return the problems by the set's description."""
+    if not (names := await stored_sets(vault.stores)):
+        return {}
+    (store,) = vault.stores.values()
+    plan = choose([snapshot], extent, Immediate())
+    moment = moment_of(plan, StopPoint(plan.end, plan.timeline, last_commit=None, quiet_from=plan.end), extent)
+    folder = sibling_folder(to / "base" / original(snapshot.id), FILES)
+    folder.mkdir(mode=0o700, exist_ok=True)
+    sets = await export_sets(store, vault.keyring, vault.clock, names, moment, folder, progress)
+    return {f"files of {each.name} in {folder.name}": each.problems[0] for each in sets if each.problems}
+
+
+def copies_section(snapshots: Sequence[Summary], records: CopyRecords) -> str:
+    """Return the README's section on the single moments and the pinned ones of these snapshots, or "" without any."""
+    rows = ""
+    for each in snapshots:
+        pins = ", ".join(records.names_of(each.id))
+        if pins or each.is_single:
+            # PostgreSQL notices a target only at the next record, which a single moment lacks.
+            line = "restore_command = 'false'" if each.is_single else "recovery_target = 'immediate'"
+            rows += f"| `base/{original(each.id)}` | {'yes' if each.is_single else 'no'} | {pins} | `{line}` |\n"
+    if not rows:
+        return ""
+    return f"""
+## Single moments and pins
+
+| base backup | single moment | pinned as | its line |
+|---|---|---|---|
+{rows}
+To recover the moment of one of these, set `BASE` to it, and add its line and `recovery_target_timeline = 'current'`
+above `END`. A single moment has its WAL in its own `pg_wal`, and no later moment can be reached from it.
+`base/ID-{FILES}/{FILES}` has the application's files of a pinned one. For those of another, pin it and eject again.
+"""
 
 
 @dataclass(slots=True)

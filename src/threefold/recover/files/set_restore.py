@@ -7,6 +7,11 @@ A set is written only to a path that was absent or empty when this recovery took
 deleted: the application may have started to use it since an interruption. With `Reuse`, a path with files is taken too,
 and those that differ are set aside first, once. The same holds for a path that cannot be moved away, such as a mount
 point, but there only files with the set's names are set aside.
+
+With ``--files-later``, `LaterSets` restores some sets after the application has started.
+A set can follow the application if it is large, and goes to its original path, which was absent or empty. Any other set
+in the settings is restored first: the application may need a key at its start, and a folder with other files has to be
+compared with the whole list of files.
 """
 
 from __future__ import annotations
@@ -14,8 +19,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+import stat
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Final
@@ -23,34 +29,213 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
-from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural, shown_path
 from threefold.kernel.parsing.time_text import iso
+from threefold.postgres.server.folders import links
+from threefold.protect.files.later import bringing as later_restore
 from threefold.protect.files.later.placing import can_place_in
-from threefold.protect.files.later.record import remove_record
+from threefold.protect.files.later.record import RecordWriter, State, read_state, remove_record
 from threefold.protect.files.reporting.retired import began_us, retired_sets
 from threefold.protect.files.restoring.doubts import doubts_of
 from threefold.protect.files.restoring.in_place import stored_as_folders
 from threefold.protect.files.restoring.parents import guessed_parent_notes, is_recorded
 from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
 from threefold.protect.files.sources.folder import followed_folders
+from threefold.protect.files.sources.mounts import mounted_within
 from threefold.protect.files.sources.source import excluding
-from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
-from threefold.recover.files.later_sets import LaterSets, has_usable_root
-from threefold.recover.files.set_paths import NOT_EMPTY, SetPaths
+from threefold.protect.files.sources.volumes import ends_with_container, is_volume
+from threefold.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.marker import PendingFiles, editing_marker, read_marker
 from threefold.recover.folder.writing import disk_errors
-from threefold.recover.reuse.old_sets import inside, set_aside_differing
-from threefold.recover.reuse.other_files import aside_folder
+from threefold.recover.reuse.other_files import aside_folder, inside, set_aside_differing
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.moment_format import parse_moment
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import microseconds, time_of
+from threefold.storage.files.version import Kind, microseconds, time_of
 from threefold.storage.stores.store import ObjectStore
 
+_EXISTS: Final = "exists"
+NOT_EMPTY: Final = "is not empty"
+
 _ASIDE_IN_SET: Final = ".threefold-replaced"
+
+
+class SetPaths:
+    """Takes a path for each set. ``aside`` is the folder for the existing files that have to make way.
+
+    The choices go into ``record``, which the caller saves in the marker before it writes to a path.
+    """
+
+    def __init__(self, request: FilesRequest, record: PendingFiles, moment: Moment, aside: Path) -> None:
+        self._request = request
+        self._record = record
+        self._moment = moment
+        self._aside = aside
+
+    def take(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Choose the path to which a set is restored, and note in the record that this recovery has taken it.
+
+        This is the first candidate that is free, that an earlier run has taken, or whose content may be reused or
+        merged. Raises Refused if there is none.
+        """
+        root = next(catalogue.select(self._moment))
+        kind = Kind.FOLDER if root.version.path else root.version.kind
+        taken = self._record.taken
+        obstacles: list[str] = []
+        begun = [Path(path) for path in self._record.later if taken.get(path) == found.name]
+        for path in begun or self._request.candidates(found):
+            found.resumed = taken.get(str(path)) == found.name
+            why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
+            if why in {_EXISTS, NOT_EMPTY} and path.is_dir() == (kind is Kind.FOLDER):
+                why = self._take_with_content(found, path, kind, why)
+            if found.resumed or not why:
+                found.into = path
+                found.notes = [f"{each}, so the files are in {path}" for each in obstacles]
+                taken[str(path)] = found.name
+                return
+            obstacles.append(f"{shown_path(str(path))} {why}")
+        raise Refused(" and ".join(obstacles), hint="move it away, or name another folder with --files-into")
+
+    def _take_with_content(self, found: RecoveredSet, path: Path, kind: Kind, why: str) -> str:
+        """Record that a path with content is reused or merged, and return ""; or return the reason against that."""
+        if reuse := self._request.reuse:
+            why = self._why_not_reused(found, path, reuse)
+            if not why:
+                self._record.occupied.append(str(path))
+            return why
+        if not self._must_stay(path):
+            return why
+        self._record.merged.append(str(path))
+        # Otherwise the different files stay and are named: they may be newer than those of the stores.
+        if not found.incomplete and (kind is Kind.FOLDER or self.can_keep_aside()):
+            self._record.occupied.append(str(path))
+        return ""
+
+    def _must_stay(self, path: Path) -> bool:
+        """Decide whether a set is merged into its original path, whose content cannot be moved away.
+
+        That holds for a mount point or a volume, and for a folder that has nothing but the database or the settings.
+        """
+        if path.parent == self._request.folder or not os.access(path, os.W_OK):
+            return False
+        own = inside(path, self.own_folders())
+        if b"." in own:
+            return False
+        return bool(_has_only(path, own) or mounted_within(path) or is_volume(path))
+
+    def can_keep_aside(self) -> bool:
+        """Decide whether files can be set aside next to the data folder, and would last there.
+
+        In a container, the data folder can be a volume whose parent is read-only, or is deleted at the exit.
+        """
+        parent = existing_parent(self._aside)
+        return os.access(parent, os.W_OK) and not ends_with_container(parent)
+
+    def own_folders(self) -> list[Path]:
+        """List the folders that no set may touch: those of the database, the settings, and the files set aside."""
+        data_dir = self._request.data_dir
+        settings = self._request.settings
+        return [data_dir, data_dir / "pg_wal", *links(data_dir).values(), self._aside, *filter(None, [settings])]
+
+    def _why_not_reused(self, found: RecoveredSet, path: Path, reuse: Reuse) -> str:
+        """Return the reason why ``--reuse`` must not take this existing path for the set, or "" if it may."""
+        if found.incomplete:
+            return "may have files of this moment that the stores lack"
+        if found.name not in reuse.exclude and path.parent != self._request.folder:
+            return "has files, and the settings have no [[files]] table for it"
+        excluded = excluding(reuse.exclude.get(found.name, ()))
+        own = (*self.own_folders(), reuse.settings)
+        if any(name == b"." or not excluded(name) for name in inside(path, own)):
+            return "contains the database or the settings"
+        return ""
+
+
+def _has_only(folder: Path, own: Sequence[bytes]) -> bool:
+    """Decide whether each entry of a folder leads to one of the relative paths in ``own``.
+
+    It is not enough that the folder contains them: /etc can have the settings, among much else.
+    """
+    names = {os.fsdecode(each.partition(b"/")[0]) for each in own}
+    return bool(names) and all(each.name in names for each in folder.iterdir())
+
+
+def _obstacle(path: Path, kind: Kind) -> str:
+    """Return the reason why a set cannot be written to this path, such as "is not empty", or "" if it can.
+
+    A link at the path is followed, as the agent does.
+    """
+    try:
+        path = Path(os.path.realpath(path))
+        if path.exists() and (kind is not Kind.FOLDER or not path.is_dir()):
+            return _EXISTS
+        if path.exists() and any(each.name != "lost+found" for each in path.iterdir()):
+            return NOT_EMPTY
+        parent = existing_parent(path)
+        return "" if parent.is_dir() and os.access(parent, os.W_OK | os.X_OK) else "cannot be written"
+    except OSError as error:
+        return f"cannot be read ({error.strerror})"
+
+
+def has_usable_root(outline: Catalogue, moment: Moment) -> bool:
+    """Decide whether a set may be restored after the application's start, as far as its root folder is concerned.
+
+    The set has to be a folder at this moment, in which its owner can keep the record of the unfinished restore.
+    """
+    root = next(outline.select(moment), None)
+    return root is not None and root.version.kind is Kind.FOLDER and root.version.mode & stat.S_IRWXU == stat.S_IRWXU
+
+
+class LaterSets:
+    """Restores the sets whose files follow the application's start, and keeps the record of each such restore open.
+
+    `threefold status` shows these restores as running until `close`.
+    """
+
+    def __init__(self, data_dir: Path, moment: Moment, command: str, recovery: str) -> None:
+        """Prepare to restore sets as of ``moment`` for the recovery of ``data_dir``. No record is opened yet."""
+        self._data_dir = data_dir
+        self._moment = moment
+        self._command = command
+        self._recovery = recovery
+        self._records: dict[Path, RecordWriter] = {}
+        self._stack = ExitStack()
+
+    def close(self) -> None:
+        """Close the records of all sets, so that their restores no longer count as running."""
+        self._stack.close()
+
+    async def begin(self, root: Path, catalogue: Catalogue, owners: str | None) -> None:
+        """Prepare a set for the application's start: create its folder, with a record that its files are to come.
+
+        The folder gets its stored owner and mode. ``catalogue`` can be an outline instead of the whole list of files.
+        """
+        if read_state(root) is None:
+            chosen = [next(catalogue.select(self._moment))]
+            await restore_files(
+                catalogue.stores,
+                catalogue,
+                chosen,
+                root,
+                NoProgress(),
+                existing=Existing.RESUME,
+                sync=False,
+                owners=owners,
+            )
+        with disk_errors(root):
+            record = self._records[root] = await asyncio.to_thread(lambda: RecordWriter(root.resolve()))
+            self._stack.callback(record.close)
+            state = State(str(self._data_dir), catalogue.summary.run, self._command, recovery=self._recovery)
+            await asyncio.to_thread(later_restore.begin, record, state)
+
+    async def fill(
+        self, root: Path, catalogue: Catalogue, progress: Progress, owners: str | None
+    ) -> tuple[Restored, list[str]]:
+        """Restore the files that are still missing from a set after `begin`; return the result and the notes."""
+        with disk_errors(root):
+            return await later_restore.fill(self._records[root], catalogue, self._moment, progress, owners=owners)
 
 
 async def recover_files(
@@ -69,7 +254,7 @@ async def recover_files(
     Call this after `recover` with ``files``. It covers the ``stored`` and the configured sets. An error of one set is
     kept in its outcome, and does not stop the others.
 
-    ``outlines`` has the short catalogues of the sets that may follow the application's start (later_sets.py).
+    ``outlines`` has the short catalogues of the sets that may follow the application's start (set_restore.py).
     ``before_later`` gets the sets that the application needs, when all of them are restored or can follow.
     """
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]

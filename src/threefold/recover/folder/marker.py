@@ -32,7 +32,7 @@ class _Record:
 
 
 class SavedHistory(TypedDict):
-    """The fields of the `HistoryChoice` that a recovery has made (point/kept_history.py)."""
+    """The fields of the `HistoryChoice` that a recovery has made (recover/point/stored_histories.py)."""
 
     number: int
     boundaries: list[int]

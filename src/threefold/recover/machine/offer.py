@@ -19,8 +19,7 @@ from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import Binaries, installed_extensions, library_folder
 from threefold.postgres.build import missing_options
 from threefold.postgres.server.accepted_settings import rejected_settings
-from threefold.recover.machine.needs import locales_in_use, preloaded_libraries
-from threefold.recover.machine.packages import Installer, for_complete_build
+from threefold.recover.machine.needs import Installer, for_complete_build, locales_in_use, preloaded_libraries
 from threefold.recover.machine.requirements import Offer
 from threefold.storage.vault.server_record import Installation, ServerRecord
 

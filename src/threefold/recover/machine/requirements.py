@@ -14,9 +14,8 @@ from typing import Final
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.output.words import plural
 from threefold.postgres.build import BUILD_OPTIONS
-from threefold.recover.machine import packages
-from threefold.recover.machine.needs import extensions_in_use, listed, locales_in_use, preloaded_libraries
-from threefold.recover.machine.packages import Installer
+from threefold.recover.machine import needs
+from threefold.recover.machine.needs import Installer, extensions_in_use, listed, locales_in_use, preloaded_libraries
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
 LACKS: Final = "this machine lacks"
@@ -80,13 +79,13 @@ def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     for name, encoding in locales_in_use(record).items():
         if name in offer.missing_locales:
             users = [each for each in record.databases if name in locales_in_use(replace(record, databases=(each,)))]
-            command = packages.for_locale(name, encoding, offer.installer)
+            command = needs.for_locale(name, encoding, offer.installer)
             yield Lack(f"the locale {name}{_used_by(users)}", command, Effect.UNUSABLE)
 
 
 def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     """Yield a lack for ICU and for lz4, if a database uses it and this PostgreSQL was built without it."""
-    programs = packages.for_complete_build(offer.major, offer.installer)
+    programs = needs.for_complete_build(offer.major, offer.installer)
     with_icu = [each for each in record.databases if any(used.provider == "i" for used in each.collations)]
     if with_icu and "ICU" in offer.missing_options:
         yield Lack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, Effect.UNUSABLE)
@@ -100,7 +99,7 @@ def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     if missing := [name for name in record.build or () if name in offer.missing_options]:
         at_risk = listed([BUILD_OPTIONS[name] for name in missing])
         what = f"a PostgreSQL built with {listed(missing)}, as the primary's was: {at_risk} can fail"
-        yield Lack(what, packages.for_complete_build(offer.major, offer.installer), Effect.MAY_FAIL, "build")
+        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), Effect.MAY_FAIL, "build")
 
 
 def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -109,7 +108,7 @@ def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     has_signs = had_icu or record.value("default_toast_compression") == "lz4"
     if record.build is None and has_signs and "lz4" in offer.missing_options:
         what = f"a PostgreSQL built with lz4, as the primary's probably was: {BUILD_OPTIONS['lz4']} can fail"
-        yield Lack(what, packages.for_complete_build(offer.major, offer.installer), Effect.WORKS)
+        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), Effect.WORKS)
 
 
 def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -122,7 +121,7 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
 
     def lack(kind: str, name: str, users: str, effect: Effect) -> Lack:
         """Describe a missing extension or library, with its ``users`` and the command that installs it."""
-        command = packages.for_module(packages.module_name(name), offer.major, offer.installer)
+        command = needs.for_module(needs.module_name(name), offer.major, offer.installer)
         if name.startswith("/"):  # the user's own file, which no package has
             command = f"copy {name} to this machine"
         return Lack(f"the {kind} {name}{users}", command, effect)
@@ -139,7 +138,7 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     for name in sorted(offer.missing_libraries):
         if users := [each for each in others if name in each.libraries]:
             yield lack("library", name, _used_by(users), Effect.WORKS)
-        elif name in preloaded_libraries(record) and packages.module_name(name) not in missing:
+        elif name in preloaded_libraries(record) and needs.module_name(name) not in missing:
             yield lack("library", name, ", which the old server preloaded", Effect.WORKS)
 
 
@@ -148,7 +147,7 @@ def _release(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     old = record.installation.version if record.installation else ""
     if old and _numbers(offer.version) < _numbers(old):
         what = f"the corrections of the old server's PostgreSQL {old}, because it has the older release {offer.version}"
-        yield Lack(what, packages.for_programs(offer.major, offer.installer), Effect.WORKS)
+        yield Lack(what, needs.for_programs(offer.major, offer.installer), Effect.WORKS)
 
 
 def _numbers(version: str) -> tuple[int, ...]:

@@ -1,4 +1,7 @@
-"""Reads the undecided histories from the stores (plan/histories.py), and describes them."""
+"""Reads what the choice of a history depends on (plan/histories.py).
+
+The stores have the undecided histories. A folder's marker keeps the one that its recovery has chosen.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
+from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
@@ -18,6 +22,7 @@ from threefold.protect.production.succession import Cause, Chain
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold.protect.reports.lost_commits import Loss
 from threefold.protect.reports.stored_losses import StoredLosses
+from threefold.recover.folder.marker import Marker, SavedHistory, read_marker
 from threefold.recover.plan.histories import HistoryChoice, diverged_parts, is_after, is_beyond_fork, is_settled
 from threefold.recover.plan.log import LogExtent, OpenLog, open_log_quickly
 from threefold.recover.plan.replay_plan import usable_snapshots
@@ -183,3 +188,35 @@ async def _commits_from(log: OpenLog, start: int) -> list[TimedRecord]:
         found = timed_records(window, start=at, segment_size=size, until=Lsn(at + _WINDOW_BYTES))
         commits += [each for each in await asyncio.to_thread(list, found) if each.kind is TimedKind.COMMIT]
     return commits
+
+
+def interrupted_choice(folder: Path) -> HistoryChoice | None:
+    """Return the history that an interrupted recovery in this folder has chosen, or None."""
+    return saved_choice(folder) if _marker(folder).is_unfinished else None
+
+
+def saved_choice(folder: Path) -> HistoryChoice | None:
+    """Return the history that the last recovery in this folder has chosen, or None."""
+    if saved := _marker(folder).history:
+        return HistoryChoice(saved["number"], tuple(saved["boundaries"]), saved.get("fork", 0))
+    return None
+
+
+def has_history(folder: Path, number: int | None) -> bool:
+    """Decide whether the folder's database is of the history with this number. None stands for any."""
+    if number is None:
+        return True
+    saved = saved_choice(folder)
+    return saved is not None and saved.number == number
+
+
+def saved_history(choice: HistoryChoice) -> SavedHistory:
+    """Return the marker's entry for this choice."""
+    return SavedHistory(number=choice.number, boundaries=list(choice.boundaries), fork=choice.fork)
+
+
+def _marker(folder: Path) -> Marker:
+    """Return the folder's marker, or an empty one."""
+    with suppress(OSError):  # the recovery's own checks report it
+        return read_marker(folder)
+    return Marker()

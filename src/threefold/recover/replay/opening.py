@@ -3,7 +3,7 @@
 Usually PostgreSQL opens by itself at the end of the replay. Some recoveries have work to do first: drop the databases
 that were left out, rebuild indexes for this machine, advance copied sequences, or check that the old server is still
 lost. They replay where no client reaches the server (private_replay.py), do that work while it is stopped, and then
-start it. A long replay is private too, because it has settings of its own (fast_replay.py).
+start it. A long replay is private too, because it has settings of its own (private_replay.py).
 """
 
 from __future__ import annotations
@@ -28,10 +28,16 @@ from threefold.recover.folder.writing import disk_errors
 from threefold.recover.plan.replay_plan import Plan
 from threefold.recover.plan.targets import Time
 from threefold.recover.replay.completion import Replay, unlock
-from threefold.recover.replay.fast_replay import LONG_LOG_BYTES, early_write_back, replay_settings, sync_data_folder
 from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.overlap import ASK, StartOver, replay_while_fetching
-from threefold.recover.replay.private_replay import check_while_stopped, privately
+from threefold.recover.replay.private_replay import (
+    LONG_LOG_BYTES,
+    check_while_stopped,
+    early_write_back,
+    privately,
+    replay_settings,
+    sync_data_folder,
+)
 from threefold.recover.replay.selected_databases import SelectedDatabases
 from threefold.recover.replay.start import Promoted, ended_early, mark_history, start_and_promote
 from threefold.recover.server_settings import local_settings
@@ -126,7 +132,7 @@ class Opening:
         return promoted
 
     def _is_long(self) -> bool:
-        """Decide whether the log is long enough for the settings of fast_replay.py."""
+        """Decide whether the log is long enough for the settings of private_replay.py."""
         if self.rest is not None:
             return True
         return self.replay.stop.end - self.plan.snapshot.start >= LONG_LOG_BYTES

@@ -5,6 +5,11 @@ makes of its files lacks PG_VERSION too. So after the replay, exactly the comple
 
 The result gets its own system identifier, so that no DRaaS server continues the log with it (invariant 16). Until then,
 the caller keeps the folder reserved (folder/reservation.py).
+
+`InvalidPages` lets a replay pass over the pages of placeholders, and still finds damage in the restored relations.
+Not every change has a page image: VACUUM without checksums, or any with full_page_writes = off. A record for a page of
+zeros would end the replay, unless ignore_invalid_pages turns that into a warning. The setting applies to all relations,
+so the warnings are read from the server's log. PostgreSQL does not translate them (access/transam/xlogutils.c).
 """
 
 from __future__ import annotations
@@ -14,22 +19,29 @@ import os
 import re
 import shlex
 import subprocess
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.recover.folder.writing import disk_errors
-from threefold.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
-from threefold.recover.replay.replay_control import with_identifier
+from threefold.recover.replay.completion import with_identifier
 from threefold.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, database_of, number_of
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import File, Manifest
+
+REPLAY_SETTINGS: Final = {
+    "ignore_invalid_pages": "on",
+    "log_min_messages": "warning",
+    "log_destination": "stderr",
+    "logging_collector": "off",
+}
+_WARNING: Final = re.compile(rb"page \d+ of relation (\S*?(\d*)/(\d+)(?:_\w+)?) (?:is uninitialized|does not exist)")
 
 _BUILT_IN: Final = frozenset({"postgres", "template0", "template1"})
 _PG_DATABASE: Final = 1262
@@ -48,6 +60,35 @@ _DROP: Final = (
 )
 
 _Database = Mapping[str, Any]  # a row of _DATABASES
+
+
+class InvalidPages:
+    """Reads PostgreSQL's log for the warnings about pages that a replay found missing or uninitialized.
+
+    Create it before the server starts, so that it skips the warnings of an earlier replay in the same log.
+    """
+
+    def __init__(self, log_file: Path) -> None:
+        """Remember the current end of ``log_file``, so that only later warnings are read."""
+        self._log_file = log_file
+        self._position = log_file.stat().st_size if log_file.exists() else 0
+
+    def check(self, is_left_out: Callable[[int, int], bool]) -> None:
+        """Raise Damaged if the replay has warned about an invalid page of a relation that was restored.
+
+        Such warnings are expected for placeholders. ``is_left_out`` recognises these by the OID of the database, which
+        is 0 for a shared relation, and the file number.
+        """
+        with self._log_file.open("rb") as log:
+            log.seek(self._position)
+            for line in log:
+                found = _WARNING.search(line)
+                if found and not is_left_out(int(found[2] or 0), int(found[3])):
+                    raise Damaged(
+                        f"the log changes a page of {found[1].decode()} that the snapshot lacks",
+                        hint="check the primary's disk, and name a time before the snapshot",
+                    )
+                self._position += len(line) if line.endswith(b"\n") else 0
 
 
 @dataclass(slots=True)

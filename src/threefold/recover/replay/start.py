@@ -3,26 +3,77 @@
 The replay has no timeout: it is awaited while the server runs. The outcome is read from the control file, the exit code
 and the history files. It is not read from PostgreSQL's log, because its language and path depend on the user's
 settings. Error messages quote the end of the log.
+
+`ReplayMeter` measures how far PostgreSQL has replayed, for the display of the progress.
+The server admits no client yet. But the title of its startup process names the segment that it is replaying.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
+
+import psutil
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
+from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history
 from threefold.recover.conf_files.overrides import HISTORY_MARKS
 from threefold.recover.folder.writing import write_durably
-from threefold.recover.replay.meter import ReplayMeter
+
+_SEGMENT: Final = re.compile(r"\b[0-9A-F]{24}\b")
+_CALLS_PER_SEARCH: Final = 10  # a search reads the status of every process of this machine
+
 
 _POLL_S: Final = 0.02
 _DISK_FULL_BYTES: Final = 16 * 1024 * 1024  # with less free space, the next WAL segment does not fit
+
+
+class ReplayMeter:
+    """Counts the bytes that a server has replayed, in whole segments."""
+
+    def __init__(self, server: Server, segment_size: int) -> None:
+        self._server = server
+        self._segment_size = segment_size
+        self._startup: psutil.Process | None = None
+        self._segment: int | None = None  # the highest number that was seen
+        self._calls = 0
+
+    def newly_replayed(self) -> int:
+        """Return the bytes that were replayed since the last call, or 0 if that is unknown."""
+        self._calls += 1
+        if self._startup is None and self._calls % _CALLS_PER_SEARCH == 0:
+            self._startup = self._find_startup()
+        segment = self._segment_of(self._startup) if self._startup else None
+        if segment is None:
+            return 0
+        previous = segment if self._segment is None else self._segment
+        self._segment = max(segment, previous)
+        return (self._segment - previous) * self._segment_size
+
+    def _find_startup(self) -> psutil.Process | None:
+        """Search the server's processes for the one whose title names a segment."""
+        pid = self._server.pid
+        with suppress(psutil.Error):
+            for child in psutil.Process(pid).children() if pid else ():
+                if self._segment_of(child) is not None:
+                    return child
+        return None
+
+    def _segment_of(self, process: psutil.Process) -> int | None:
+        """Return the number of the segment in the title of a process, or None if it names none or has ended."""
+        try:
+            name = _SEGMENT.search(" ".join(process.cmdline()))
+        except psutil.Error:
+            return None
+        return parse_segment_name(name[0], self._segment_size)[1] if name else None
 
 
 @dataclass(frozen=True, slots=True)

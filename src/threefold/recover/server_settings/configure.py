@@ -15,14 +15,17 @@ from typing import Final
 from threefold.kernel.output.progress import Progress
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.recover.conf_files import overrides
-from threefold.recover.conf_files.managed_files import (
+from threefold.recover.conf_files.settings_files import (
     OPERATOR_CONF,
     PATRONI_BASE,
+    conf_lines,
+    effective,
+    of_file,
     operator_settings,
+    settings_files,
     tool_of,
     yielding_file,
 )
-from threefold.recover.conf_files.settings_files import conf_lines, effective, of_file, settings_files
 from threefold.recover.folder.writing import write_durably
 from threefold.recover.server_settings.access_rules import update_access_rules, write_access_rules
 from threefold.storage.vault.server_record import CONF, HBA, IDENT, ServerRecord, Setting, grant_rules
@@ -222,8 +225,8 @@ def take_out(into: Path, name: str, progress: Progress, why: str, *, value: str 
 def set_below_manager(into: Path, settings: Mapping[str, str]) -> None:
     """Put settings in force so that Patroni or CloudNativePG can still override them when it takes over.
 
-    They are written into the file that yields to the manager (conf_files/managed_files.py), and commented out in all
-    others.
+    They are written into the file that yields to the manager (recover/conf_files/settings_files.py), and commented out
+    in all others.
     """
     file = yielding_file(into)
     _remove_settings(into, settings)

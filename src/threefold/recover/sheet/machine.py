@@ -10,7 +10,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from threefold.kernel.installation import Kind, how_to_get, in_image, install_command, installation_kind
 from threefold.kernel.version import version
-from threefold.recover.machine import packages
+from threefold.recover.machine import needs as packages
 from threefold.recover.machine.needs import Need, locales_in_use, module_needs
 from threefold.recover.sheet.server import ServerFacts
 from threefold.settings.deployment_reader import ownership_of

@@ -1,7 +1,11 @@
-"""Says what a machine that has nothing needs to reach each store, and to trust it."""
+"""Says what a machine that has nothing needs to reach each store, and to trust it.
+
+That includes the certificate authorities that this machine trusts, but a new one would not.
+"""
 
 from __future__ import annotations
 
+import os
 import re
 from contextlib import suppress
 from hashlib import sha256
@@ -12,8 +16,8 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import in_image
 from threefold.kernel.output.words import together
+from threefold.kernel.parsing import text_file
 from threefold.recover.machine.needs import Need
-from threefold.recover.sheet.authorities import BEGIN, MAX_PRINTED, own_authorities, read_certificates
 from threefold.recover.sheet.page import SheetStore
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
 from threefold.settings.sections.desk import Desk
@@ -23,6 +27,19 @@ from threefold.settings.sections.store import Store, has_private_address
 _OWN_FILE: Final = "own.pem"
 _CHECKSUM_DIGITS: Final = 16
 _AZURE_ACCOUNT: Final = re.compile(r"[a-z0-9]{3,24}")
+
+BEGIN: Final = "-----BEGIN CERTIFICATE-----"
+MAX_PRINTED: Final = 4  # certificates of one file; a system's bundle would fill fifty pages
+_END: Final = "-----END CERTIFICATE-----"
+_CERTIFICATE: Final = re.compile(rf"{BEGIN}([A-Za-z0-9+/=\s]+){_END}")
+_PEM_LINE: Final = re.compile(r".{1,64}")
+# For Debian, Red Hat and SUSE: where an administrator adds authorities, and the bundle of all trusted ones.
+_ADDED: Final = ("/usr/local/share/ca-certificates", "/etc/pki/ca-trust/source/anchors", "/etc/pki/trust/anchors")
+_BUNDLES: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+)
 
 
 def stores_on_sheet(settings: Settings) -> list[Store]:
@@ -149,3 +166,35 @@ def _azure_account(settings: Settings, store: Store) -> str:
         if store.access_key_id and _AZURE_ACCOUNT.fullmatch(name := settings.secret(store.access_key_id)):
             return f"{name} "
     return ""
+
+
+def read_certificates(file: Path) -> list[str]:
+    """Read each certificate of a PEM file, without any private key that it also has. Raises BadInput."""
+    bodies = _CERTIFICATE.findall(text_file.plain_blanks(text_file.read_text(file)))
+    return ["\n".join([BEGIN, *_PEM_LINE.findall("".join(each.split())), _END, ""]) for each in bodies]
+
+
+def own_authorities() -> str:
+    """Return the certificates that SSL_CERT_FILE, SSL_CERT_DIR or the administrator has added, as PEM.
+
+    The result is "" if there are too many to print, because they may then be public ones.
+    """
+    named = _readable(os.environ.get("SSL_CERT_FILE", ""), *os.environ.get("SSL_CERT_DIR", "").split(os.pathsep))
+    if len(named) > MAX_PRINTED:  # the variables replace the system's bundle, so they often name an extended copy
+        named -= _readable(*_BUNDLES)
+    for found in (named | _readable(*_ADDED), named):
+        if len(found) <= MAX_PRINTED:
+            return "".join(sorted(found))
+    return ""
+
+
+def _readable(*places: str) -> set[str]:
+    """Collect the certificates in these files and folders, as far as this user can read them."""
+    found: set[str] = set()
+    for place in filter(None, places):
+        files = [Path(folder, name) for folder, _, names in os.walk(place) for name in names]
+        for file in files or [Path(place)]:
+            with suppress(OSError, ThreefoldError):
+                if file.is_file():
+                    found.update(read_certificates(file))
+    return found

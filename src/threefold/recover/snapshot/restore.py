@@ -23,8 +23,7 @@ from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import MARKER
 from threefold.recover.folder.writing import disk_errors
 from threefold.recover.snapshot.comparison import Matches, chunks_of, compare
-from threefold.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files
-from threefold.recover.snapshot.patch_writer import write_patches
+from threefold.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files, write_patches
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import Manifest, describe

@@ -2,11 +2,11 @@
 
 Begin with `wal_files.py`, which fetches the log. Its bytes pass through `wal_scan.py`, which rewrites CREATE TABLESPACE
 and keeps the records that a recovery has to know, and `pg_wal.py` writes them as segment files. For a target time,
-`target_watch.py` ends the fetch soon after that time.
+`wal_files.py` ends the fetch soon after that time.
 
 `stop_point.py` then finds the exact end of the replay and cuts the WAL there. It searches the files with
 `restored_wal.py`, and `uncommitted.py` handles statements such as a DROP DATABASE that had not committed at the target.
 `timelines.py` makes PostgreSQL follow the right timeline.
 
-A long log is replayed while it is fetched: `horizon.py` finds how far that is safe, and `feed.py` sets the pace.
+A long log is replayed while it is fetched: `feed.py` finds how far that is safe, and `feed.py` sets the pace.
 """

@@ -1,4 +1,9 @@
-"""Fetches the log for a recovery, prepares it for the replay, and places it in ``pg_wal``."""
+"""Fetches the log for a recovery, prepares it for the replay, and places it in ``pg_wal``.
+
+`TargetWatch` ends the fetch when the log has passed a target time.
+The proof is a record with a later time, as in stop_point.py, which then finds the exact position. A record that this
+search misses only makes the recovery fetch more.
+"""
 
 from __future__ import annotations
 
@@ -7,24 +12,56 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.record_search import WholeRecord
+from threefold.postgres.wal.timed_records import TimedKind, timed_backwards
 from threefold.recover.plan.log import OpenLog
 from threefold.recover.plan.replay_plan import Plan, segment_begin
 from threefold.recover.plan.targets import Time
 from threefold.recover.wal.feed import WalFeed
 from threefold.recover.wal.pg_wal import WalFiles, refuse_early_end, refuse_gap, sync_wal, write_histories
-from threefold.recover.wal.target_watch import TargetWatch
 from threefold.recover.wal.wal_scan import Piece, WalScan
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.manifest import Summary
 
+_KEPT_BYTES: Final = 8 * PAGE_BYTES  # for a record that continues in the next piece
+
 Enough = Callable[[Lsn, bytes], bool]  # gets each piece of the log; True: nothing after it is needed
+
+
+class TargetWatch:
+    """Watches the WAL that is being fetched for a record that is later than the target time ``moment``.
+
+    It has to receive the log without a gap, from the start of a page on.
+    """
+
+    def __init__(self, snapshot: Summary, moment: datetime) -> None:
+        self._snapshot = snapshot
+        self._moment = moment
+        self._kept = b""
+
+    def has_passed(self, at: Lsn, data: bytes) -> bool:
+        """Take the next piece of WAL, at the LSN ``at``, and decide whether the log has passed the target time.
+
+        The fetch can then stop. A record from before the snapshot's end does not count, because the replay needs the
+        WAL up to there.
+        """
+        start = Lsn(at - len(self._kept))
+        wal = self._kept + data
+        self._kept = wal[-(len(wal) % PAGE_BYTES + _KEPT_BYTES) :]
+        for record in timed_backwards(wal, start=start, segment_size=self._snapshot.segment_size):
+            if record.at > self._moment:
+                return record.start >= self._snapshot.stop
+            if record.kind is not TimedKind.CHECKPOINT:  # a checkpoint has the time of its start
+                break
+        return False
 
 
 async def prepared_wal(log: OpenLog, scan: WalScan, end: Lsn, enough: Enough | None = None) -> AsyncIterator[Piece]:

@@ -47,8 +47,8 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.network.http_client import Response
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.attack.unhide.key_repair import StoreOutcome
-from threefold.recover.attack.unhide.run import Unhide
 from threefold.recover.attack.unhide.signs import hiding_stores
+from threefold.recover.attack.unhide.store_pass import Unhide
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.store_status import Format

@@ -40,12 +40,11 @@ from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.lasting_place import parent_among, temporary_parent
 from threefold.recover.folder.marker import has_marker, read_marker
 from threefold.recover.folder.temporary_copy import TemporaryCopy
-from threefold.recover.machine.addresses import check_addresses
 from threefold.recover.machine.clusters import cluster_on
-from threefold.recover.machine.first_checks import check_first, inaccessible_parent, was_used
+from threefold.recover.machine.first_checks import check_addresses, check_first, inaccessible_parent, was_used
 from threefold.recover.plan.targets import Latest, Target
-from threefold.recover.point.kept_history import has_history
 from threefold.recover.point.protected_server import FRESH
+from threefold.recover.point.stored_histories import has_history
 from threefold.settings.components import Components, journal_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings, Site

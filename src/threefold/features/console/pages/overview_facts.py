@@ -13,7 +13,7 @@ from threefold.health.status.status_words import Tone
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import duration
-from threefold.recover.estimate.words import about
+from threefold.recover.estimate.estimate import about
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,10 +22,9 @@ from threefold.kernel.output.words import size
 from threefold.kernel.parsing.time_text import iso
 from threefold.recover.before.first_questions import points_of_all_parts
 from threefold.recover.before.log_activity import Activity, ActivityReader, Written
-from threefold.recover.before.periods import Period, periods_of
-from threefold.recover.before.recovery_points import RecoveryPoints
+from threefold.recover.before.recovery_points import Period, RecoveryPoints, periods_of
 from threefold.recover.plan.log import opened_log
-from threefold.recover.plan.single_moments import time_target
+from threefold.recover.plan.replay_plan import time_target
 from threefold.settings.components import Components, journal_of
 from threefold.storage.vault.manifest import Summary
 

@@ -18,7 +18,7 @@ from threefold.features.drill.reports.summary import Link, Summary, chain_ends, 
 from threefold.features.drill.reports.wording import UNKNOWN, moment, money, number, seconds, trend
 from threefold.features.drill.result import Check, DrillResult, Timing, Write
 from threefold.kernel.output.words import size
-from threefold.recover.estimate.words import rates_sentences, sizes_text
+from threefold.recover.estimate.estimate import rates_sentences, sizes_text
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
 from threefold.ui.printing.html import to_html
 from threefold.ui.printing.pdf import to_pdf

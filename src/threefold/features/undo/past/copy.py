@@ -49,7 +49,7 @@ from threefold.recover.machine.sort_changes import change_of
 from threefold.recover.plan.log import OpenLog
 from threefold.recover.plan.replay_plan import Plan
 from threefold.recover.plan.targets import Latest
-from threefold.recover.replay.invalid_pages import REPLAY_SETTINGS, InvalidPages
+from threefold.recover.replay.selected_databases import REPLAY_SETTINGS, InvalidPages
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.snapshot.preparation import Preparation
 from threefold.recover.snapshot.snapshot_part import SnapshotPart, number_of

@@ -20,7 +20,7 @@ from typing import Final
 from threefold.host.init.for_database import samples
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.for_database.login import Login
-from threefold.host.init.for_database.lookup import MAX_FOLLOWED, Lookup, compare
+from threefold.host.init.for_database.samples import MAX_FOLLOWED, Lookup, compare
 from threefold.host.init.for_database.stores import overlap
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.words import plural

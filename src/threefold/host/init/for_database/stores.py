@@ -1,6 +1,9 @@
 """Reads the values of ``--store``: a bucket's URL with the keys of [[store]] as its query, or a folder.
 
 sftp.py reads the address of an SFTP server.
+
+The short URL of a bucket leaves out the region at AWS, and the storage account at Azure.
+A service does not have the shell's variables, so `init` writes these values into the settings.
 """
 
 from __future__ import annotations
@@ -15,21 +18,25 @@ from urllib.parse import unquote, urlsplit
 from pydantic import ValidationError
 
 from threefold.host.init.create import STORES
-from threefold.host.init.for_database.clouds import GOOGLE_KEY_ADVICE, aws_region, azure_account
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.sftp import refuse_unknown_keys, sftp_store
-from threefold.host.init.for_database.sftp_url import names_sftp
+from threefold.host.init.for_database.sftp import names_sftp, refuse_unknown_keys, sftp_store
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
 from threefold.settings.sections.store import Store, has_private_address, problem_in
-from threefold.storage.stores.address import StoreConfig, location_of, shares_objects
+from threefold.storage.stores.address import StoreConfig, location_of, region_of, shares_objects
+from threefold.storage.stores.redirect import REGION_NAME, bucket_region
 
 _PROVIDERS: Final = {"s3": "aws", "gs": "google", "az": "azure"}
 _CREDENTIALS: Final = {"access_key_id": "key", "secret_access_key": "secret"}  # and the ending of their files
 _OPTIONS: Final = ("endpoint", "region", "provider", "ca_file", "allow_http", "at_site", *_CREDENTIALS)
 _IDENTITY: Final = "[this machine's identity]"
 _ANSWERS: Final = {"y": True, "yes": True, "n": False, "no": False}
+
+GOOGLE_KEY_ADVICE: Final = (
+    "Outside Google Cloud, the bucket needs a service account's key. Newer organisations must first allow such keys: "
+    "docs/howto/stores/google.md"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,3 +229,21 @@ def _refuse_shared(one: Bucket | Disk, other: Bucket | Disk) -> None:
             f"stores {' and '.join(names)} have the same location, which would hold both copies",
             hint="give each store its own bucket or disk",
         )
+
+
+def aws_region(config: StoreConfig) -> str:
+    """Ask AWS for the bucket's region. Without an answer, return that of the environment, or else us-east-1."""
+    named = (os.environ.get(name, "").strip() for name in ("AWS_REGION", "AWS_DEFAULT_REGION"))
+    guess = replace(config, region=next(filter(REGION_NAME.fullmatch, named), ""))
+    return bucket_region(guess) or region_of(guess)
+
+
+def azure_account(name: str, dialogue: Dialogue) -> str:
+    """Return the storage account, which also a managed identity needs. It is "" only without a terminal."""
+    default = os.environ.get("AZURE_STORAGE_ACCOUNT_NAME") or os.environ.get("AZURE_STORAGE_ACCOUNT", "")
+    question = f"{name}: storage account" + (f" [{default}]" if default else "")
+    while True:
+        account = dialogue.ask(question) or default
+        if account or not dialogue.interactive:
+            return account
+        dialogue.say("The account is required. It begins the container's address: ACCOUNT.blob.core.windows.net")

@@ -8,8 +8,8 @@ from pathlib import Path
 from threefold.host.init.from_stores.folder import store_table
 from threefold.host.init.from_stores.given import GivenStore
 from threefold.host.init.from_stores.members import Member, is_at
+from threefold.host.init.from_stores.reading import unreadable, why_unused
 from threefold.host.init.from_stores.successor import is_new, replace_settings
-from threefold.host.init.from_stores.system_choice import unreadable, why_unused
 from threefold.host.init.settings_change import store_secret
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable

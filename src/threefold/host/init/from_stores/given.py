@@ -1,7 +1,13 @@
-"""Reads the values of ``--store`` for `init --from-stores`, and runs a storage server for each one that is a folder."""
+"""Reads the values of ``--store`` for `init --from-stores`, and runs a storage server for each one that is a folder.
+
+A folder names neither the bucket nor the prefix, so `located` finds them on the disk.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
+import http.client
 import os
 import re
 import secrets
@@ -9,7 +15,7 @@ import socket
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
@@ -18,15 +24,16 @@ from urllib.parse import unquote
 
 from threefold.host.init.create import BUCKET, STORES, free_ports
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.sftp import sftp_store
-from threefold.host.init.for_database.sftp_url import names_sftp
+from threefold.host.init.for_database.sftp import names_sftp, sftp_store
 from threefold.host.init.for_database.stores import bucket_of
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk import secret_file
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.parsing import text_file
 from threefold.kernel.process.child_process import python_command, start_child
+from threefold.kernel.protocols.sigv4 import Signer
+from threefold.recover.before.find_systems import NAME, has_system, listed, search_store
 from threefold.settings.no_credentials import variables_of
 from threefold.settings.sections.store import Store
 from threefold.storage.stores.address import StoreConfig
@@ -36,6 +43,9 @@ _MAX_STORES: Final = 4  # during a replacement
 _NAME_IN_QUERY: Final = re.compile(r"(?<=[?&])name=([^&]*)&?")
 _START_TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.05
+
+_TIMEOUT_S: Final = 30.0
+_AGAIN: Final = "run the command again, or leave that folder out"
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,3 +240,49 @@ def _accepts(address: str) -> bool:
     host, _, port = address.rpartition(":")
     with socket.socket() as probe:
         return probe.connect_ex((host, int(port))) == 0
+
+
+async def located(given: GivenStore, name: str | None, clock: Clock) -> GivenStore:
+    """Give a served disk the url under which it has the system ``name``, or any system. Raises ThreefoldError."""
+    if given.store.folder is None or given.lacks_key or (name and await has_system(given.config(), name) is True):
+        return given
+    buckets = [f"s3://{each}" for each in await asyncio.to_thread(_buckets, given, clock.now())]
+    systems = [
+        f"{bucket}/{path}".rpartition("/")[::2]
+        for bucket in buckets
+        for path in await _paths(given, bucket)
+        if path.isprintable() and NAME.fullmatch(path.rpartition("/")[2])
+    ]
+    systems = [(url, system) for url, system in systems if system == name] or systems
+    urls = sorted({url for url, _ in systems})
+    if len(urls) > 1:
+        raise BadInput(
+            f"{given.address} has {listed([f'{system} under {url}' for url, system in systems])}",
+            hint="choose one with --name; or run `threefold storage serve` on that folder, and give its URL: "
+            f"{urls[0]}?endpoint=http://HOST:PORT",
+        )
+    return given.changed(url=next(iter(urls or buckets), given.store.url))
+
+
+async def _paths(given: GivenStore, bucket: str) -> list[str]:
+    """List the paths of a bucket's systems. Raises Unavailable if the search was incomplete, and has found none."""
+    found = await search_store(replace(given.config(), url=bucket))
+    if found.trouble and not found.paths:
+        raise Unavailable(f"cannot search {given.address}: {found.trouble.reason}", hint=_AGAIN)
+    return found.paths
+
+
+def _buckets(given: GivenStore, now: datetime) -> list[str]:
+    """Ask the server that `serving_disks` has started on this machine. Raises Unavailable."""
+    host = (given.store.endpoint or "").removeprefix("http://")
+    signer = Signer(host, "us-east-1", given.key_id or "", given.secret or "")
+    try:
+        with closing(http.client.HTTPConnection(host, timeout=_TIMEOUT_S)) as connection:
+            connection.request("GET", "/", headers=signer.sign("GET", "/", "", {}, hashlib.sha256().hexdigest(), now))
+            response = connection.getresponse()
+            if response.status == http.client.OK:
+                return re.findall(r"<Name>([^<]+)</Name>", response.read().decode())
+            reason = f"its server answered {response.status}"
+    except (OSError, http.client.HTTPException) as error:
+        reason = str(error)
+    raise Unavailable(f"cannot list the buckets in {given.address}: {reason}", hint=_AGAIN)

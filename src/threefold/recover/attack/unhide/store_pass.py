@@ -1,4 +1,6 @@
-"""Goes through all keys of one store, and makes the right version of each the current one (rules.py).
+"""Runs `threefold store unhide`: makes the right version of each key the current one (rules.py).
+
+`Unhide` first runs the checks on all stores, which write nothing. A `StorePass` then goes through all keys of a store.
 
 The order of the steps makes an interruption safe. Manifests follow their packs and segments, so that a visible snapshot
 is complete. ``format`` is last, and only if nothing has failed: without it, the store's "absent" does not count. A
@@ -10,6 +12,8 @@ ones. Short bundles are restored, because a store that was spared has its entrie
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -17,18 +21,20 @@ from typing import Final
 
 from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.wrapped_keys import Opener
+from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
-from threefold.recover.attack.unhide import rules
-from threefold.recover.attack.unhide.authenticity import format_in, header_in, segment_header
+from threefold.recover.attack.unhide import authenticity, rules
+from threefold.recover.attack.unhide.authenticity import Identity, format_in, header_in, segment_header
 from threefold.recover.attack.unhide.key_repair import KeyRepair, StoreOutcome
-from threefold.recover.attack.unhide.master_keys import Identity
 from threefold.recover.attack.unhide.rules import Authentic, contents, is_untouched, was_deleted
 from threefold.recover.attack.unhide.signs import LAST_RUN
 from threefold.storage.files import object_keys as file_keys
 from threefold.storage.kinds import LASTING_BEACONS, Care, prefixes_with
 from threefold.storage.quorum import intake, object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, SEAL_BYTES, ObjectKind, claimed_log
+from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.object_version import History, Version
 from threefold.storage.stores.versions import BucketVersions, NoVersions, RequestFailed
 from threefold.storage.vault import delete_intents, manifest, pack
@@ -365,3 +371,58 @@ def _may_lack_keys(identity: Identity, keyring: Keyring, since: datetime | None)
     """
     infos = [wrapped_keys.describe(body) for body, each in identity.wrapped.items() if since is None or each.at < since]
     return any(info.keys[0] == keyring.founding and info.key_id not in keyring.ids for info in infos)
+
+
+class Unhide:
+    """Makes hidden objects visible again on all stores.
+
+    Call `find`, `keyring` and `run` in this order. A store that fails does not stop the others.
+    """
+
+    def __init__(self, configs: Sequence[StoreConfig], *, since: datetime | None = None) -> None:
+        self._configs = configs
+        self._since = since
+        self._outcomes = {config.name: StoreOutcome(config.name) for config in configs}
+        self._found: dict[BucketVersions, Identity] = {}
+
+    async def find(self) -> None:
+        """Read the versions of the format objects and the wrapped keys. Raises BadInput."""
+
+        async def read(config: StoreConfig) -> None:
+            """Read one store's identity, or record why the store is skipped."""
+            try:
+                bucket = BucketVersions(config)
+                self._found[bucket] = await authenticity.read_identity(bucket, self._since)
+            except NoVersions as reason:
+                self._outcomes[config.name].nothing_to_do = reason.message
+            except Unavailable as error:
+                self._outcomes[config.name].error = error
+
+        await asyncio.gather(*map(read, self._configs))
+
+    async def keyring(self, secret: Callable[[], Keyring | Opener]) -> Keyring | None:
+        """Obtain the master keys from ``secret``, and check that they belong to the stores' one log.
+
+        Returns None if no store has versions, so that no keys are needed. Raises ThreefoldError.
+        """
+        if not self._found:
+            return None
+        identities = list(self._found.values())
+        authenticity.require_log(identities)
+        given = secret()
+        keyring = given if isinstance(given, Keyring) else await authenticity.open_keyring(identities, given)
+        authenticity.require_own_keyring(identities, keyring)
+        for bucket, identity in self._found.items():
+            await authenticity.require_one_log(bucket, identity, keyring, self._since)
+        return keyring
+
+    async def run(self, keyring: Keyring | None, progress: Progress, *, dry_run: bool) -> list[StoreOutcome]:
+        """Restore the hidden objects on all stores in parallel. Return the outcomes in the order of the settings."""
+        if keyring is not None:
+            progress.step("unhide", "verifying the versions of each object", unit="objects")
+            passes = [
+                StorePass(bucket, identity, keyring, progress, since=self._since, dry_run=dry_run)
+                for bucket, identity in self._found.items()
+            ]
+            self._outcomes |= {each.name: each for each in await asyncio.gather(*(each.run() for each in passes))}
+        return list(self._outcomes.values())
