@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.ports import free_port
 from threefold.features.desk.client import DeskClient
-from threefold.features.desk.desk_checks import check_desk
+from threefold.features.desk.desk_health import check_desk
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import DeskState
 from threefold.settings.sections.desk import Desk

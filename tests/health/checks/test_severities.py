@@ -9,7 +9,7 @@ from itertools import product
 import pytest
 from tools.manual.findings import default_checks
 
-from threefold.features.desk import desk_checks
+from threefold.features.desk import desk_health
 from threefold.health.checks import (
     access_rules,
     clock,
@@ -41,10 +41,10 @@ MAKERS = {
     clock: ["clock"],
     survival.reductions: ["keeping-reduced"],
     conditional_create: ["store-create-once"],
-    desk_checks._age_of_feed: ["desk-feed"],
-    desk_checks._at_site: ["desk-feed"],
-    desk_checks._away: ["desk-away"],
-    desk_checks.check_mail: ["desk-mail"],
+    desk_health._age_of_feed: ["desk-feed"],
+    desk_health._at_site: ["desk-feed"],
+    desk_health._away: ["desk-away"],
+    desk_health.check_mail: ["desk-mail"],
     disks: ["own-disk", "primary-disk"],
     faults._of_failed_drill: ["drill-failed"],
     faults.of_damage: ["damaged-pages"],
@@ -85,7 +85,7 @@ def of_lost_data() -> Iterable[Finding]:
 def at_the_desk() -> Iterable[Finding]:
     """The same holds for the findings of an emergency desk about its site."""
     for system, is_silent in product(["", "shop"], [False, True]):
-        yield from desk_checks._at_desk(DeskState(system, is_silent=is_silent), "", datetime.now(UTC))
+        yield from desk_health._at_desk(DeskState(system, is_silent=is_silent), "", datetime.now(UTC))
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
+from threefold.features.failover import failover_health
 from threefold.features.failover.agent_beacon import AgentStatus
 from threefold.health.rules.cause_words import what_happened
 from threefold.health.rules.causes import Event, events_of
-from threefold.health.status import site_words
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.output.finding import Finding, Origin
 from threefold.protect.primary.commit_wait import GOES_ON
@@ -111,7 +111,7 @@ def offers_for(status: ProtectionStatus, *, guard_allowed: bool) -> Offers:
 
 def seems_lost(status: ProtectionStatus) -> bool:
     """Whether the other site has given the primary up, or neither this console nor the DRaaS server reaches it."""
-    if any(agent.give_up for agent in site_words.reporting(status.sites).values()):
+    if any(agent.give_up for agent in failover_health.reporting(status.sites).values()):
         return True
     return status.commits is not None and not _answers(status) and not receives_changes(status)
 
@@ -124,7 +124,9 @@ def receives_changes(status: ProtectionStatus) -> bool:
 
 def ready_standby(sites: Sites) -> AgentStatus | None:
     """The current report of a standby that can take over."""
-    others = [each for name, each in site_words.reporting(sites).items() if sites.active and name != sites.active.site]
+    others = [
+        each for name, each in failover_health.reporting(sites).items() if sites.active and name != sites.active.site
+    ]
     return next((each for each in others if each.role == "standby" and each.copy_ready), None)
 
 

@@ -11,7 +11,7 @@ from functools import partial
 from importlib import import_module
 from typing import Final
 
-from threefold.features.desk import desk_checks
+from threefold.features.desk import desk_health
 from threefold.features.drill.reports_wiring import schedule_of
 from threefold.health.alerts.notifier import UNDELIVERED, UNREACHABLE
 from threefold.health.checks import (
@@ -239,16 +239,16 @@ def _of_desk(context: Context) -> list[Check]:
         Check(
             "desk",
             "the emergency desk hears from its site",
-            partial(desk_checks.check_desk, context),
-            desk_checks.KINDS,
+            partial(desk_health.check_desk, context),
+            desk_health.KINDS,
             every_s=_at_most(_LOCAL_S if context.settings.desk.here else _MINUTE_S, context),
             in_status=InStatus.ALWAYS if context.settings.desk.here else InStatus.TO_CONFIRM,
         ),
         Check(
             "notices",
             "the desk can send notices",
-            partial(desk_checks.check_mail, context),
-            (desk_checks.MAIL,),
+            partial(desk_health.check_mail, context),
+            (desk_health.MAIL,),
             _HOUR_S,
         ),
     ]

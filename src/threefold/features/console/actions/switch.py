@@ -17,13 +17,13 @@ from typing import Final
 from threefold.features.console.actions.action import Action, Fields, Preview
 from threefold.features.console.visit import Visit
 from threefold.features.console.words import STEP_WORDS
+from threefold.features.failover.failover_health import rebuild_command
 from threefold.features.failover.switch_host import is_carried_out_here, why_not_here
 from threefold.features.failover.switch_request import cluster_warning, dry_run, read_request
 from threefold.features.failover.switching.steps import StepKind
 from threefold.features.failover.switching.switch_request import SwitchRequest, health_evidence, refusal
 from threefold.features.failover.switching.switch_words import differences_text, remaining_steps
 from threefold.health.rules.health_settings import setup_of
-from threefold.health.status.site_words import rebuild_command
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import sentence, size
 from threefold.settings.components import Components, journal_of, site_of

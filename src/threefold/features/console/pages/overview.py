@@ -18,8 +18,9 @@ from threefold.features.console.pages.overview_flow import milliseconds, picture
 from threefold.features.console.systems import System
 from threefold.features.console.visit import SYSTEM, Visit, route
 from threefold.features.console.words import uncommon_terms
+from threefold.features.failover import failover_health
 from threefold.health.facts.fact_table import Snapshots
-from threefold.health.status import site_words, status_words
+from threefold.health.status import status_words
 from threefold.health.status.setup_list import SetupItem, setup_list
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.health.status.watcher import Watcher, watcher_of
@@ -126,7 +127,9 @@ def context_of(
     status = with_cause_first(status)
     watcher = watcher_of(watcher, status.at) if isinstance(watcher, ThreefoldError) else watcher
     history, sites, headline = status.leader and status.leader.history, status.sites, status_words.headline(status)
-    decisions = [line for agent in site_words.reporting(sites).values() for line in site_words.decision_lines(agent)]
+    decisions = [
+        line for agent in failover_health.reporting(sites).values() for line in failover_health.decision_lines(agent)
+    ]
     return {
         "status": status,
         "headline": headline,
@@ -137,7 +140,7 @@ def context_of(
         "offers": offers_for(status, guard_allowed=given.guard_allowed),
         "seems_lost": seems_lost(status),
         "setup": given.setup,
-        "notes": [*decisions, *site_words.switch_lines(sites), *site_words.former_lines(sites)],
+        "notes": [*decisions, *failover_health.switch_lines(sites), *failover_health.former_lines(sites)],
         "since": [_start(status.at, each.since_s) for each in status.assessment.reasons],
         "picture": picture_of(status, given.site_names) if status.stores else None,
         "rpo": facts.rpo(status),

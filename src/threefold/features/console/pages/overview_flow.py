@@ -8,9 +8,9 @@ from typing import Final
 
 from threefold.features.console.next_action import receives_changes
 from threefold.features.console.words import store_words
+from threefold.features.failover import failover_health
 from threefold.features.failover.agent_beacon import SILENCE_S
 from threefold.health.rules.protection import GRAVEST, Protection, state_of
-from threefold.health.status import site_words
 from threefold.health.status.copy_form import copy_state
 from threefold.health.status.status_words import TONES, Tone, store_state
 from threefold.health.status.system_status import ProtectionStatus
@@ -196,7 +196,7 @@ def _standby(status: ProtectionStatus, site: str) -> Node:
         return Node("database", "Standby", Tone.UNKNOWN, "unknown")
     if (agent := sites.agents.get(site)) is None:
         return Node("database", "No standby", Tone.UNKNOWN, "", "A recovery starts from the stores.")
-    role = site_words.role_line(agent, sites.ages[site])
+    role = failover_health.role_line(agent, sites.ages[site])
     if sites.ages[site] >= SILENCE_S or agent.role != "standby":
         return Node("database", "Standby", role.tone, str(role))
     if not agent.copy_ready:

@@ -10,12 +10,12 @@ from starlette.responses import Response
 from threefold.features.console.next_action import ready_standby, seems_lost
 from threefold.features.console.visit import SYSTEM, Visit, route
 from threefold.features.console.words import STEP_WORDS
+from threefold.features.failover import failover_health
 from threefold.features.failover.agent_beacon import AgentStatus
 from threefold.features.failover.switch_host import is_carried_out_here
 from threefold.features.failover.switching import switch_words
 from threefold.features.failover.switching.steps import Switch, is_automatic
 from threefold.features.failover.switching.switch_request import bytes_behind
-from threefold.health.status import site_words
 from threefold.health.status.status_words import StatusLine
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.output.words import duration, size
@@ -63,15 +63,15 @@ def context_of(status: ProtectionStatus, settings: Settings) -> dict[str, Any]:
         "policy": settings.failover.policy,
         "progress": _progress(sites, settings),
         "is_automatic": is_automatic,
-        "site_words": site_words,
+        "site_words": failover_health,
         "switch_words": switch_words,
     }
 
 
 def _card(status: ProtectionStatus, name: str, address: str) -> SiteCard:
     sites = status.sites
-    role = site_words.role_line(sites.agents[name], sites.ages[name]) if name in sites.agents else None
-    agent = site_words.reporting(sites).get(name)
+    role = failover_health.role_line(sites.agents[name], sites.ages[name]) if name in sites.agents else None
+    agent = failover_health.reporting(sites).get(name)
     is_active = sites.active is not None and sites.active.site == name
     return SiteCard(name, address, is_active, role, agent, _copy(agent) if agent else "", _lag(status, agent))
 
@@ -79,7 +79,7 @@ def _card(status: ProtectionStatus, name: str, address: str) -> SiteCard:
 def _copy(agent: AgentStatus) -> str:
     """Say how the standby follows, or why it is not ready. `threefold status` also has its position."""
     if "replayed" not in agent.position or agent.role != "standby":
-        return site_words.copy_text(agent)
+        return failover_health.copy_text(agent)
     source = "follows the database" if agent.position.get("streaming") else "follows the stores"
     age_s = agent.position.get("replay_age_s")
     age = "" if age_s is None else f"; its last change is {duration(age_s)} old"
@@ -100,7 +100,7 @@ def _progress(sites: Sites, settings: Settings) -> Progress | None:
     switch = sites.switches.newest
     if switch is None or switch.concluded:
         return None
-    agents = site_words.reporting(sites)
+    agents = failover_health.reporting(sites)
     has_process = switch.target in agents or _runs_here(switch, settings)
     acting = agents.get(switch_words.acting_site(switch))
     is_slow = (sites.since_order_s or 0) - switch.last.seconds > switch_words.QUIET_S
