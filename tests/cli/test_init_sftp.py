@@ -19,7 +19,7 @@ from threefold.cli.init.run import init
 from threefold.cli.store.options import RepairOptions
 from threefold.cli.store.run import repair
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.login import Login
+from threefold.host.init.for_database.login import DatabaseLogin
 from threefold.host.init.from_stores.given import given_stores
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader.log_init import NewLog, open_or_create_log
@@ -49,7 +49,7 @@ def urls(server: SftpServer, tmp_path: Path) -> list[str]:
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Init:
-    monkeypatch.setattr(database, "login_of", lambda *_: Login("user=threefold dbname=crm", "secret", None))
+    monkeypatch.setattr(database, "login_of", lambda *_: DatabaseLogin("user=threefold dbname=crm", "secret", None))
 
     def run(*stores: str, folder: str = "dr") -> str:
         init(InitOptions(folder=tmp_path / folder, database="crm", store=list(stores), port=free_port(3)))

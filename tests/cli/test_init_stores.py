@@ -20,7 +20,7 @@ from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.host.init.for_database import trial
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.login import Login
+from threefold.host.init.for_database.login import DatabaseLogin
 from threefold.host.init.for_database.stores import bucket_of, stores_of
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.opening import open_store
@@ -55,7 +55,7 @@ def providers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cloud
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Init:
     """As for a role that cannot log in yet."""
-    monkeypatch.setattr(database, "login_of", lambda *_: Login("user=threefold dbname=crm", "secret", None))
+    monkeypatch.setattr(database, "login_of", lambda *_: DatabaseLogin("user=threefold dbname=crm", "secret", None))
 
     def run(*stores: str) -> dict[str, Any]:
         init(InitOptions(folder=tmp_path / "dr", database="crm", store=list(stores), port=free_port(3), as_json=True))

@@ -15,7 +15,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.recover.conf_files.overrides import SEVERED
 from threefold.recover.conf_files.settings_files import effective
 from threefold.recover.server_settings import connections
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.recover.server_settings.original_server import Decision
 from threefold.recover.server_settings.server_files import ServerFiles
 
@@ -24,7 +24,7 @@ BEFORE = {"shared_preload_libraries": "pg_cron,auto_explain", "archive_command":
 
 def test_an_isolated_copy_has_no_outgoing_connections() -> None:
     notes = RecordedProgress()
-    copy = Connections(notes, Decision(isolated=True, reason="the protected server answers at db:5432"))
+    copy = OutboundConnections(notes, Decision(isolated=True, reason="the protected server answers at db:5432"))
     settings = copy.start_overrides(SEVERED, BEFORE, started=False)
     assert settings["max_logical_replication_workers"] == "0"
     assert settings["shared_preload_libraries"] == "auto_explain"
@@ -38,7 +38,7 @@ def test_an_isolated_copy_has_no_outgoing_connections() -> None:
 
 def test_a_successor_keeps_archiving_and_replicates_from_no_server() -> None:
     notes = RecordedProgress()
-    successor = Connections.of(None, SystemClock(), notes, production=True)
+    successor = OutboundConnections.of(None, SystemClock(), notes, production=True)
     settings = successor.start_overrides(SEVERED, BEFORE, started=True)
     assert not {"archive_mode", "archive_command", "max_logical_replication_workers"} & settings.keys()
     assert settings["primary_conninfo"] == ""
@@ -47,7 +47,7 @@ def test_a_successor_keeps_archiving_and_replicates_from_no_server() -> None:
 
 
 def test_user_settings_do_not_start_the_workers_of_a_copy(tmp_path: Path) -> None:
-    copy = Connections(RecordedProgress(), Decision(isolated=True, reason="the protected server answers"))
+    copy = OutboundConnections(RecordedProgress(), Decision(isolated=True, reason="the protected server answers"))
     chosen = {"max_logical_replication_workers": "8", "shared_preload_libraries": "pg_cron", "work_mem": "8MB"}
     (tmp_path / "global").mkdir()
     control = struct.pack("=QI", 7, 1800).ljust(292, b"\0")
@@ -80,7 +80,7 @@ async def test_a_copy_runs_without_workers_if_subscriptions_cannot_be_disabled(
 
     monkeypatch.setattr(connections, "separate", separate)
     notes, server = RecordedProgress(), Stopped()
-    copy = Connections(notes, Decision(isolated=True, reason="the protected server answers"))
+    copy = OutboundConnections(notes, Decision(isolated=True, reason="the protected server answers"))
     any_server: Any = server
     await copy.separate(any_server)
     assert server.runs
@@ -90,5 +90,5 @@ async def test_a_copy_runs_without_workers_if_subscriptions_cannot_be_disabled(
 
 @pytest.mark.parametrize("production", [False, True])
 def test_a_pin_is_a_copy_unless_production_is_given(production: bool) -> None:
-    connections = Connections.of(None, SystemClock(), RecordedProgress(), production=production, pinned=True)
+    connections = OutboundConnections.of(None, SystemClock(), RecordedProgress(), production=production, pinned=True)
     assert connections.isolated is not production

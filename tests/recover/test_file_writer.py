@@ -18,7 +18,7 @@ from tests.support.waiting import HANG_S, run_ready_tasks
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest
 from threefold.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files
 from threefold.recover.wal.wal_files import BackgroundWal
@@ -63,7 +63,7 @@ def _wal(into: Path, read: asyncio.Event, *, end: int) -> BackgroundWal:
 
     log: Any = SimpleNamespace(read=entries, extent=SimpleNamespace(history_files={}))
     snapshot: Any = SimpleNamespace(start=Lsn(MB), wal_begin=Lsn(MB), segment_size=MB)
-    return BackgroundWal(log, Plan(snapshot, Latest(), 1, Lsn(MB), Lsn(end)), into)
+    return BackgroundWal(log, ReplayPlan(snapshot, Latest(), 1, Lsn(MB), Lsn(end)), into)
 
 
 async def test_wal_is_fetched_after_the_start_and_synced_at_the_end(

@@ -12,7 +12,7 @@ import pytest
 from threefold.kernel.lsn import Lsn
 from threefold.protect.production.recovery_marks import recoveries_in, recovery_mark
 from threefold.recover.files.files_moment import moment_of
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Immediate, Latest, Position, Target, Time
 from threefold.recover.wal.stop_point import StopPoint
 from threefold.storage.files.choice import Moment
@@ -26,7 +26,7 @@ def _moment(target: Target, *, timeline: int = 3, commit: datetime | None = COMM
     snapshot: Any = SimpleNamespace(part=1, stopped=STOPPED)
     extent: Any = SimpleNamespace(history_files={3: b"1\t0/100\tfirst\n2\t0/200\tsecond\n"}, earlier=())
     stop = StopPoint(Lsn(500), timeline, commit, Lsn(400))
-    return moment_of(Plan(snapshot, target, 3, Lsn(0), Lsn(900)), stop, extent, point)
+    return moment_of(ReplayPlan(snapshot, target, 3, Lsn(0), Lsn(900)), stop, extent, point)
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_a_history_file_records_only_a_recovery_that_ended_at_its_moment() -> No
 def test_a_time_before_a_recovered_servers_first_commit_has_that_servers_files(seconds: int, timeline: int) -> None:
     snapshot: Any = SimpleNamespace(part=1, stopped=STOPPED)
     extent: Any = SimpleNamespace(history_files={3: HISTORY}, earlier=())
-    plan = Plan(snapshot, Time(LATER + timedelta(seconds=seconds)), 3, Lsn(0), Lsn(0x1000))
+    plan = ReplayPlan(snapshot, Time(LATER + timedelta(seconds=seconds)), 3, Lsn(0), Lsn(0x1000))
     moment = moment_of(plan, StopPoint(Lsn(0x100), 1, COMMIT, Lsn(0x100), quiet_until=0x300), extent)
     assert (moment.timeline, len(moment.recoveries)) == (timeline, timeline - 1)
     assert parse_moment(json.loads(json.dumps(moment_json(moment)))) == moment

@@ -12,7 +12,7 @@ from tests.support.postgres.wal_pages import BASE, MB, Log
 from tests.support.storage.replay_inputs import MB16, T0, Extent, snapshot_at
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
-from threefold.recover.plan.replay_plan import Plan, checked_end, choose
+from threefold.recover.plan.replay_plan import ReplayPlan, checked_end, choose
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.log_end import _newest_commit, complete_until
 from threefold.recover.point.protected_server import LeaderReport
@@ -46,7 +46,7 @@ async def test_the_last_commit_is_found_between_segment_switches_and_large_recor
         if minutes % 250 == 0:
             log.record(bytes(3 * MB))
         if minutes % 7 == 0 or minutes % 50 < 2:
-            plan = Plan(replace(snapshot_at(1), segment_size=MB), Latest(), 1, Lsn(BASE), Lsn(log.at))
+            plan = ReplayPlan(replace(snapshot_at(1), segment_size=MB), Latest(), 1, Lsn(BASE), Lsn(log.at))
             assert await _newest_commit(plan, log) == T0 + timedelta(minutes=minutes)
 
 

@@ -43,7 +43,7 @@ from threefold.recover.plan.targets import Latest, Position, Time
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.recover.replay import private_replay
 from threefold.recover.replay.start import ReplayMeter
-from threefold.recover.request import RecoveryRequest, ServerOptions
+from threefold.recover.request import RecoveryRequest, StartOptions
 from threefold.recover.run import recover
 from threefold.recover.server_settings import original_server
 from threefold.recover.wal.restored_wal import RestoredWal
@@ -131,7 +131,7 @@ async def test_the_log_is_replayed_while_it_is_fetched_and_the_server_gets_its_o
         for _ in range(6):  # the last commit is before the horizon
             await made.primary.sql("SELECT pg_switch_wal(), pg_logical_emit_message(false, '', 'no commit')")
         log = await made.log()
-        done = await made.request(log, start=ServerOptions(find_binaries, free_port()))
+        done = await made.request(log, start=StartOptions(find_binaries, free_port()))
         recovered = Cluster(done.server, made.home)
         assert await recovered.sql(ROWS) == [(70,)]
         assert log.overlapped
@@ -159,7 +159,7 @@ async def test_the_snapshot_is_synced_before_the_start_if_a_long_log_is_not_need
         moment = await made.value("clock_timestamp()")
         await made.write(30)
         log = await made.log()
-        done = await made.request(log, Time(moment), start=ServerOptions(find_binaries, free_port()))
+        done = await made.request(log, Time(moment), start=StartOptions(find_binaries, free_port()))
         assert not log.overlapped
         assert await Cluster(done.server, made.home).sql(ROWS) == [(2,)]
         assert done.into / await made.value("pg_relation_filepath('t')") in synced

@@ -9,9 +9,9 @@ import pytest
 
 from threefold.postgres.collations import digests_query
 from threefold.recover.machine import needs
-from threefold.recover.machine.needs import Installer, Need, machine_needs, with_databases
-from threefold.recover.machine.requirements import Effect, Offer, lacks, other_processor
-from threefold.recover.machine.sort_changes import Change, change_of, only_version_differs
+from threefold.recover.machine.needs import MachineNeed, PackageManager, machine_needs, with_databases
+from threefold.recover.machine.requirements import LackEffect, Offer, lacks, other_processor
+from threefold.recover.machine.sort_changes import CollationChange, change_of, only_version_differs
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, Installation, ServerRecord, Setting
 
 ENGLISH = Collation("c", "en_US.utf8", "2.31", "en_US.utf8", "UTF8", actual="2.31", sorting="s", casing="c")
@@ -35,16 +35,16 @@ ENGLISH_COMMAND = "apt-get install -y locales && echo 'en_US.UTF-8 UTF-8' >> /et
 @pytest.mark.parametrize(
     ("here", "recorded", "expected"),
     [
-        ({"actual": "2.36"}, [{}], Change.NONE),
-        ({"sorting": "other"}, [{}], Change.SORTING),
-        ({"casing": "other"}, [{}], Change.CASING),
-        ({}, [{}, {"sorting": "of the machine after a fail-over"}], Change.SORTING),
-        ({"version": "2.41"}, [{}], Change.SORTING),  # rebuilt elsewhere since the record
-        ({"sorting": ""}, [{}], Change.SORTING),  # it cannot be measured here
-        ({"actual": "2.36", "encoding": "EUC_JP"}, [{"encoding": "EUC_JP"}], Change.SORTING),
-        ({}, [], Change.NONE),
-        ({"actual": "2.36"}, [{"sorting": ""}], Change.SORTING),
-        ({"version": "", "actual": "2.36"}, [], Change.SORTING),  # Alpine, in a snapshot of an earlier release
+        ({"actual": "2.36"}, [{}], CollationChange.NONE),
+        ({"sorting": "other"}, [{}], CollationChange.SORTING),
+        ({"casing": "other"}, [{}], CollationChange.CASING),
+        ({}, [{}, {"sorting": "of the machine after a fail-over"}], CollationChange.SORTING),
+        ({"version": "2.41"}, [{}], CollationChange.SORTING),  # rebuilt elsewhere since the record
+        ({"sorting": ""}, [{}], CollationChange.SORTING),  # it cannot be measured here
+        ({"actual": "2.36", "encoding": "EUC_JP"}, [{"encoding": "EUC_JP"}], CollationChange.SORTING),
+        ({}, [], CollationChange.NONE),
+        ({"actual": "2.36"}, [{"sorting": ""}], CollationChange.SORTING),
+        ({"version": "", "actual": "2.36"}, [], CollationChange.SORTING),  # Alpine, in a snapshot of an earlier release
     ],
 )
 def test_the_digests_decide_and_versions_only_replace_missing_ones(here, recorded, expected):
@@ -52,7 +52,7 @@ def test_the_digests_decide_and_versions_only_replace_missing_ones(here, recorde
 
 
 def test_a_collation_without_a_record_has_changed_if_another_of_its_library_has():
-    assert change_of(ENGLISH, [], library_differs=True) is Change.SORTING
+    assert change_of(ENGLISH, [], library_differs=True) is CollationChange.SORTING
 
 
 def test_a_warning_that_the_old_server_had_is_kept():
@@ -78,24 +78,24 @@ def test_each_lack_has_its_command_and_its_effect():
     )
     programs = "apt-get install -y postgresql-17"
     assert [(each.what.split(" (")[0].split(",")[0], each.command, each.effect) for each in lacks(RECORD, poor)] == [
-        ("the locale en_US.utf8", ENGLISH_COMMAND, Effect.UNUSABLE),
-        ("a PostgreSQL with ICU", programs, Effect.UNUSABLE),
-        ("a PostgreSQL with lz4", programs, Effect.PARTLY_WORKS),
-        ("the extension postgis", f"{programs}-postgis-3", Effect.PARTLY_WORKS),
-        ("the library /opt/own.so", "copy /opt/own.so to this machine", Effect.WORKS),
-        ("the library pg_cron", f"{programs}-cron", Effect.WORKS),
-        ("the corrections of the old server's PostgreSQL 17.10", programs, Effect.WORKS),
+        ("the locale en_US.utf8", ENGLISH_COMMAND, LackEffect.UNUSABLE),
+        ("a PostgreSQL with ICU", programs, LackEffect.UNUSABLE),
+        ("a PostgreSQL with lz4", programs, LackEffect.PARTLY_WORKS),
+        ("the extension postgis", f"{programs}-postgis-3", LackEffect.PARTLY_WORKS),
+        ("the library /opt/own.so", "copy /opt/own.so to this machine", LackEffect.WORKS),
+        ("the library pg_cron", f"{programs}-cron", LackEffect.WORKS),
+        ("the corrections of the old server's PostgreSQL 17.10", programs, LackEffect.WORKS),
     ]
 
 
 @pytest.mark.parametrize(
     ("old", "effects"),
     [
-        (Installation(build=("ICU", "lz4")), [Effect.MAY_FAIL]),
-        (Installation(build=("TLS",)), [Effect.MAY_FAIL]),
+        (Installation(build=("ICU", "lz4")), [LackEffect.MAY_FAIL]),
+        (Installation(build=("TLS",)), [LackEffect.MAY_FAIL]),
         (Installation(icu="153.120", build=("ICU", "of a later release")), []),
         (Installation(build=()), []),
-        (Installation(icu="153.120"), [Effect.WORKS]),
+        (Installation(icu="153.120"), [LackEffect.WORKS]),
         (Installation(), []),
         (None, []),
     ],
@@ -107,27 +107,27 @@ def test_only_a_recorded_build_that_had_more_keeps_production_closed(old, effect
 
 def test_an_extension_that_the_old_server_lacked_too_is_only_named():
     (lack,) = lacks(replace(RECORD, installation=Installation()), Offer("17.10", 17, frozenset({"hstore"})))
-    assert lack.effect is Effect.WORKS
+    assert lack.effect is LackEffect.WORKS
 
 
 def test_the_needs_of_a_machine_leave_out_what_comes_with_postgresql():
     assert machine_needs(RECORD, 17) == [
-        Need("PostgreSQL 17.10 or a later 17.x, with ICU and lz4", "apt-get install -y postgresql-17"),
-        Need("the locale en_US.utf8", ENGLISH_COMMAND),
-        Need("the extension postgis", "apt-get install -y postgresql-17-postgis-3"),
-        Need("the library pg_cron", "apt-get install -y postgresql-17-cron"),
-        Need("the library /opt/own.so, which no store has"),
+        MachineNeed("PostgreSQL 17.10 or a later 17.x, with ICU and lz4", "apt-get install -y postgresql-17"),
+        MachineNeed("the locale en_US.utf8", ENGLISH_COMMAND),
+        MachineNeed("the extension postgis", "apt-get install -y postgresql-17-postgis-3"),
+        MachineNeed("the library pg_cron", "apt-get install -y postgresql-17-cron"),
+        MachineNeed("the library /opt/own.so, which no store has"),
     ]
 
 
 @pytest.mark.parametrize(
     ("locale", "encoding", "installer", "expected"),
     [
-        ("de_DE", "LATIN1", Installer.APT, "echo 'de_DE ISO-8859-1' >>"),
-        ("de_DE.iso885915@euro", "LATIN9", Installer.APT, "echo 'de_DE.ISO-8859-15@euro ISO-8859-15' >>"),
-        ("x'; reboot #.utf8", "UTF8", Installer.APT, """echo 'x'"'"'; reboot #.UTF-8 UTF-8' >>"""),
-        ("de_DE.utf8", "UTF8", Installer.DNF, "dnf install -y glibc-langpack-de"),
-        ("de_DE.utf8", "UTF8", Installer.IMAGE, "--build-arg LOCALES=de_DE.UTF-8"),
+        ("de_DE", "LATIN1", PackageManager.APT, "echo 'de_DE ISO-8859-1' >>"),
+        ("de_DE.iso885915@euro", "LATIN9", PackageManager.APT, "echo 'de_DE.ISO-8859-15@euro ISO-8859-15' >>"),
+        ("x'; reboot #.utf8", "UTF8", PackageManager.APT, """echo 'x'"'"'; reboot #.UTF-8 UTF-8' >>"""),
+        ("de_DE.utf8", "UTF8", PackageManager.DNF, "dnf install -y glibc-langpack-de"),
+        ("de_DE.utf8", "UTF8", PackageManager.IMAGE, "--build-arg LOCALES=de_DE.UTF-8"),
     ],
 )
 def test_the_command_for_a_locale(locale, encoding, installer, expected):
@@ -146,4 +146,4 @@ def test_an_extension_that_is_newer_than_the_record_worked_on_the_old_server():
     record = ServerRecord(databases=(DatabaseNeeds("desk", extensions=("dangling",)),), installation=Installation())
     now = with_databases(record, [DatabaseNeeds("desk", extensions=("dangling", "vector"))])
     effects = [each.effect for each in lacks(now, Offer("17.10", 17, frozenset()))]
-    assert effects == [Effect.WORKS, Effect.PARTLY_WORKS]
+    assert effects == [LackEffect.WORKS, LackEffect.PARTLY_WORKS]

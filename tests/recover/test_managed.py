@@ -22,7 +22,7 @@ from threefold.recover.conf_files.overrides import PROMOTED
 from threefold.recover.conf_files.settings_files import conf_lines, effective, of_file
 from threefold.recover.plan.targets import Immediate, Latest
 from threefold.recover.server_settings.configure import AUTO_CONF, update_files, write_files
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.recover.server_settings.original_server import Decision
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.storage.vault.server_record import CONF, ServerRecord, Setting
@@ -60,7 +60,7 @@ def recovered(into: Path, files: dict[str, str], *, isolated: bool, for_patroni:
     (into / "global").mkdir()
     (into / "global" / "pg_control").touch()
     notes = RecordedProgress()
-    connections = Connections(notes, Decision(isolated, "it is a test"))
+    connections = OutboundConnections(notes, Decision(isolated, "it is a test"))
     ServerFiles(into, notes, "false", {"jit": "off"}, connections, for_patroni=for_patroni).write(None)
     assert of_file(into / AUTO_CONF).keys() - of_file(into / PROMOTED).keys() == {  # Patroni removes these
         "restore_command",

@@ -20,7 +20,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.postgres.build import BUILD_OF_SERVER, BUILD_OPTIONS, missing_options
 from threefold.postgres.server.process import Server
 from threefold.recover.plan.targets import Latest
-from threefold.recover.request import RecoveryRequest, ServerOptions
+from threefold.recover.request import RecoveryRequest, StartOptions
 from threefold.recover.run import recover
 
 pytestmark = pytest.mark.slow
@@ -78,7 +78,7 @@ async def test_production_is_not_opened_with_a_build_that_has_less(complete, mon
         await primary.sql(WRITE)
 
         async def attempt(**options):
-            start = ServerOptions(find_binaries, port, settings={"fsync": "off"})
+            start = StartOptions(find_binaries, port, settings={"fsync": "off"})
             request = RecoveryRequest(Latest(), into, start=start, **options)
             log = (await read_file_log(primary)).opens()
             return await recover(

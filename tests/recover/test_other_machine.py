@@ -27,9 +27,9 @@ from threefold.postgres.server.process import Server, chown_tree
 from threefold.protect.snapshot.server_record import record_server
 from threefold.recover.eject.run import eject
 from threefold.recover.plan.targets import Latest
-from threefold.recover.request import RecoveryRequest, ServerOptions
+from threefold.recover.request import RecoveryRequest, StartOptions
 from threefold.recover.run import recover
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.storage.vault.server_record import from_json, to_json
 
 pytestmark = pytest.mark.slow
@@ -74,7 +74,7 @@ class Scene:
         await snapshot(self.primary, self.stores)
 
     async def recover(self, *, start=True, **more):
-        options = ServerOptions(find_binaries, self.here.server.port, settings={"fsync": "off"}) if start else None
+        options = StartOptions(find_binaries, self.here.server.port, settings={"fsync": "off"}) if start else None
         request = RecoveryRequest(Latest(), self.into, start=options, find_binaries=find_binaries, **more)
         log = (await read_file_log(self.primary)).opens()
         return await recover(
@@ -214,7 +214,7 @@ async def test_the_same_command_finishes_after_a_failure_that_follows_the_rebuil
         await create_desk(now.primary)
         await now.snapshot()
         with monkeypatch.context() as patch:
-            patch.setattr(Connections, "separate", AsyncMock(side_effect=Unavailable("the port is taken")))
+            patch.setattr(OutboundConnections, "separate", AsyncMock(side_effect=Unavailable("the port is taken")))
             with pytest.raises(Unavailable, match="the port is taken"):
                 await now.recover(isolated=True)
         server = now.here.server

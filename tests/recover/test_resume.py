@@ -30,7 +30,7 @@ from threefold.kernel.errors import BadInput, Damaged, Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
 from threefold.recover.plan.targets import Latest
-from threefold.recover.request import RecoveryRequest, ServerOptions
+from threefold.recover.request import RecoveryRequest, StartOptions
 from threefold.recover.run import recover
 from threefold.recover.verification.verify import store_of, verify_stored
 from threefold.storage.vault.chunk_store import Vault
@@ -169,7 +169,7 @@ async def test_recovery_that_failed_after_the_restore_continues_with_its_files()
         log = await read_file_log(primary)
         home = folder("tf-again-")
         try:
-            broken = ServerOptions(find_binaries, free_port(), settings={"wal_level": "minimal"})
+            broken = StartOptions(find_binaries, free_port(), settings={"wal_level": "minimal"})
             with pytest.raises(BadInput, match="does not start"):
                 await recover(
                     RecoveryRequest(Latest(), home / "data", start=broken),

@@ -21,7 +21,7 @@ from threefold.recover.files.files_moment import moment_of
 from threefold.recover.folder.marker import PendingFiles, SavedVerdict, editing_marker, read_marker
 from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.sort_history import later_machines
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Immediate, Latest, Position, Time
 from threefold.recover.planning import PlannedRecovery
 from threefold.recover.point.doubts import note_guard
@@ -36,7 +36,7 @@ from threefold.recover.replay.private_replay import sync_data_folder
 from threefold.recover.request import RecoveryRequest
 from threefold.recover.reuse.old_folder import OldFolder
 from threefold.recover.reuse.replacement import Replacement
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.recover.wal.feed import WalFeed, window_bytes
@@ -58,7 +58,7 @@ class Placement:
     vault: Vault
     search: PointSearch
     progress: RecordingProgress
-    connections: Connections
+    connections: OutboundConnections
     tasks: AsyncExitStack  # ends the fetch of the log, which may outlast `place`
     # `place` sets these.
     record: ServerRecord | None = field(default=None, init=False)  # the old server's settings at the target
@@ -128,7 +128,7 @@ class Placement:
         destination = self.planned.destination
         destination.check_room({destination.wal or destination.into: remaining_bytes})
 
-    async def _prepare_whole_replay(self, plan: Plan, found: list[WholeRecord]) -> Replay:
+    async def _prepare_whole_replay(self, plan: ReplayPlan, found: list[WholeRecord]) -> Replay:
         """Prepare the replay of a log that is completely fetched.
 
         ``plan`` has the end of the fetched WAL, and ``found`` the records that `WalScan` has kept.
@@ -172,7 +172,7 @@ class Placement:
         self.before_opening(plan, replay)
         return replay, await self.index_rebuild(plan, replay)
 
-    async def _check_assumptions(self, plan: Plan, early: Replay, final: Replay) -> None:
+    async def _check_assumptions(self, plan: ReplayPlan, early: Replay, final: Replay) -> None:
         """Raise StartOver if an early replay was wrong about the timeline, the settings or the old server's loss."""
         if final.stop.timeline != early.stop.timeline:
             raise StartOver("the target is on an earlier timeline")
@@ -189,13 +189,13 @@ class Placement:
         if selected := self.planned.selected:
             await asyncio.to_thread(selected.part.create_placeholders, self.planned.destination)
 
-    async def _decide_settings(self, plan: Plan, stop: StopPoint) -> None:
+    async def _decide_settings(self, plan: ReplayPlan, stop: StopPoint) -> None:
         """Set ``record`` to the primary's settings at the target, and check this machine again if they are newer."""
         self.record = await self._settings_at(stop, plan, self.progress)
         if self.record and self.record.replaces_files:
             await self.planned.machine.admit(self.record)
 
-    async def _settings_at(self, stop: StopPoint, plan: Plan, progress: Progress) -> ServerRecord | None:
+    async def _settings_at(self, stop: StopPoint, plan: ReplayPlan, progress: Progress) -> ServerRecord | None:
         """Read the settings and access rules that the primary had at the point where the replay stops."""
         return await record_at(
             self.vault,
@@ -207,7 +207,7 @@ class Placement:
             at=self.search.point_at or stop.last_commit,
         )
 
-    def _history(self, plan: Plan) -> History:
+    def _history(self, plan: ReplayPlan) -> History:
         """Return the timelines that lead to the plan's timeline."""
         return parse_history(plan.timeline, self.planned.log.extent.history_files.get(plan.timeline))
 
@@ -217,7 +217,7 @@ class Placement:
             await self.planned.origin.wait()
         await self.connections.decided()
 
-    async def index_rebuild(self, plan: Plan, replay: Replay) -> IndexRebuild | None:
+    async def index_rebuild(self, plan: ReplayPlan, replay: Replay) -> IndexRebuild | None:
         """Return the step that checks the replayed databases on this machine, and rebuilds indexes where needed.
 
         Returns None if the databases are known to be right here, or if this recovery starts no server.
@@ -259,7 +259,7 @@ class Placement:
             for_patroni=start is not None and start.for_patroni,
         )
 
-    def before_opening(self, plan: Plan, replay: Replay) -> None:
+    def before_opening(self, plan: ReplayPlan, replay: Replay) -> None:
         """Record what has to be known before the server can open, because it may outlive this process.
 
         The marker gets the moment for the application's files, and the caller is told the timeline of a successor. Call
@@ -274,7 +274,7 @@ class Placement:
         if not self.connections.isolated:
             self.request.before_successor(replay.stop.timeline)
 
-    def _write_history_marks(self, plan: Plan, replay: Replay) -> None:
+    def _write_history_marks(self, plan: ReplayPlan, replay: Replay) -> None:
         """Write the comments that PostgreSQL appends to the new timeline's history file at its promotion."""
         marks = []
         is_newest_state = isinstance(self.search.target, Latest) and not plan.is_earlier_history
@@ -306,7 +306,7 @@ class Placement:
             marker.segment_size = unfinished.segment_size
         preparation.finish(self.vault.clock.now())
 
-    def _pending_files(self, plan: Plan, stop: StopPoint) -> PendingFiles:
+    def _pending_files(self, plan: ReplayPlan, stop: StopPoint) -> PendingFiles:
         """Return the marker's entry that says for which moment the application's files are still to be restored."""
         origin = self.planned.origin
         return PendingFiles(
@@ -317,6 +317,6 @@ class Placement:
             recovery=origin.result().server if origin else "",
         )
 
-    def moment(self, plan: Plan, stop: StopPoint) -> Moment:
+    def moment(self, plan: ReplayPlan, stop: StopPoint) -> Moment:
         """Return the moment that selects the application's files which belong to the recovered database."""
         return moment_of(plan, stop, self.planned.log.extent, self.search.point_at)

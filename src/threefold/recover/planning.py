@@ -14,7 +14,7 @@ from threefold.recover.machine.check import MachineCheck, RecoveryMachine
 from threefold.recover.machine.first_checks import check_access
 from threefold.recover.machine.offer import check_chosen
 from threefold.recover.plan.log import OpenLog
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Pinned, Time
 from threefold.recover.point.after_upgrade import programs_for
 from threefold.recover.point.doubts import single_store_note
@@ -26,7 +26,7 @@ from threefold.recover.replay.opening import MAX_PREPARED
 from threefold.recover.replay.selected_databases import SelectedDatabases
 from threefold.recover.request import RecoveryRequest
 from threefold.recover.reuse.old_folder import OldFolder, check_last_commit
-from threefold.recover.server_settings.connections import PARTIAL, Connections
+from threefold.recover.server_settings.connections import PARTIAL, OutboundConnections
 from threefold.recover.snapshot.preparation import Preparation
 from threefold.recover.wal.feed import room_needed
 from threefold.recover.wal.wal_files import scan_log
@@ -40,7 +40,7 @@ from threefold.storage.vault.server_record import ServerRecord
 class PlannedRecovery:
     """What `Planner.plan` has chosen and begun for one attempt at a recovery."""
 
-    plan: Plan
+    plan: ReplayPlan
     log: OpenLog
     manifest: Manifest  # with ``--only``, it has only the files of the selected databases
     selected: SelectedDatabases | None
@@ -65,7 +65,7 @@ class Planner:
     vault: Vault
     search: PointSearch
     progress: RecordingProgress
-    connections: Connections
+    connections: OutboundConnections
     old: OldFolder | None
     tasks: AsyncExitStack  # ends the checks that go on in the background
 
@@ -122,7 +122,7 @@ class Planner:
         self.tasks.callback(origin.end)
         return origin
 
-    def _find_programs(self, plan: Plan) -> Binaries | None:
+    def _find_programs(self, plan: ReplayPlan) -> Binaries | None:
         """Find PostgreSQL's programs for the snapshot. They are required only if a server is to be started."""
         start = self.request.start
         if start is None:
@@ -130,7 +130,7 @@ class Planner:
         of_newest_part = max(self.search.snapshots, key=lambda each: each.part)
         return programs_for(plan.snapshot, of_newest_part.major, start.find_binaries)
 
-    async def _choose_folders(self, plan: Plan, log: OpenLog) -> Destination:
+    async def _choose_folders(self, plan: ReplayPlan, log: OpenLog) -> Destination:
         """Choose the folders for the database, its tablespaces and its WAL.
 
         If the user has named a folder for a tablespace that the snapshot lacks, the log is searched for its creation.
@@ -197,7 +197,7 @@ class Planner:
             self.progress.note(f"{self.request.into} contains an unfinished recovery: continuing it")
         self.request.lock_folder()  # a new folder can be locked only now that it exists
 
-    def _wal_room(self, plan: Plan, manifest: Manifest, *, may_overlap: bool) -> int:
+    def _wal_room(self, plan: ReplayPlan, manifest: Manifest, *, may_overlap: bool) -> int:
         """Return the disk space, in bytes, that has to be free for the WAL of this recovery.
 
         A replay that overlaps with the fetch deletes the replayed segments, and so needs room for only a part of the
@@ -216,7 +216,7 @@ def _may_prepare_transactions(record: ServerRecord | None) -> bool:
     return any(each.name == MAX_PREPARED and each.value != "0" for each in record.settings)
 
 
-def _keeps_its_timeline(plan: Plan) -> bool:
+def _keeps_its_timeline(plan: ReplayPlan) -> bool:
     """Decide whether the timeline of the target is known before the log is fetched.
 
     Only then can the replay begin early, because PostgreSQL chooses the timeline at its start. A target time after a
@@ -225,7 +225,7 @@ def _keeps_its_timeline(plan: Plan) -> bool:
     return not isinstance(plan.target, Time) or plan.timeline == plan.snapshot.timeline
 
 
-def _installed(request: RecoveryRequest, plan: Plan) -> Binaries | None:
+def _installed(request: RecoveryRequest, plan: ReplayPlan) -> Binaries | None:
     """Find PostgreSQL's programs for a recovery that starts no server.
 
     Returns None if they are missing, or if the folder is meant for another machine: without a start, they are optional.
@@ -237,7 +237,7 @@ def _installed(request: RecoveryRequest, plan: Plan) -> Binaries | None:
         return None
 
 
-def _marker_for(plan: Plan) -> Marker:
+def _marker_for(plan: ReplayPlan) -> Marker:
     """Return the marker that describes a recovery by this plan."""
     return Marker(
         what="created by threefold recover; run the same command again to continue an unfinished recovery",

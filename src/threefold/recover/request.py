@@ -11,19 +11,19 @@ from threefold.postgres.binaries import Binaries
 from threefold.postgres.server.process import Server
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.recover.plan.histories import WantedHistory
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Target
 from threefold.recover.point.protected_server import ProtectedServer
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.start import Promoted
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.storage.files.choice import Moment
 from threefold.storage.vault.server_record import LogicalSlot
 
 
 @dataclass(frozen=True, slots=True)
-class ServerOptions:
+class StartOptions:
     """How to start PostgreSQL on the restored files. ``settings`` permanently override the settings in all files."""
 
     find_binaries: Callable[[int], Binaries]
@@ -66,7 +66,7 @@ class RecoveryRequest:
     wal_dir: Path | None = None
     reuse: bool = False  # ``into`` may be the folder of a stopped server, whose database is replaced
     accept_loss: bool = False  # reuse the folder even if it has commits that the stores lack
-    start: ServerOptions | None = None  # also start the server and promote it
+    start: StartOptions | None = None  # also start the server and promote it
     # Without ``start``: the programs to which the settings are adapted.
     find_binaries: Callable[[int], Binaries] | None = None
     # How to reach the original server. While that works, the result is an isolated copy
@@ -105,11 +105,11 @@ class RecoveryResult:
     bytes_from: Mapping[str, int]  # store → bytes of packs and manifests read
     seconds: Mapping[str, float]  # phase → duration
     notes: Sequence[str]
-    connections: Connections
+    connections: OutboundConnections
     last_commit: str = ""  # the time of the last replayed commit, in PostgreSQL's format; "" if there was none
     slots: Sequence[LogicalSlot] = ()  # of the old server, which PostgreSQL does not recover
     server: Server | None = None
-    plan: Plan | None = None
+    plan: ReplayPlan | None = None
     owner: str = ""  # the user that owns the restored files
     tablespaces: Mapping[int, Path] = field(default_factory=dict)
     moment: Moment | None = None  # selects the files that belong to this database

@@ -37,9 +37,9 @@ from threefold.recover.replay.opening import Opening
 from threefold.recover.replay.overlap import StartOver
 from threefold.recover.replay.private_replay import NO_OUTBOUND
 from threefold.recover.replay.start import Promoted
-from threefold.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
+from threefold.recover.request import RecoveryRequest, RecoveryResult, StartOptions
 from threefold.recover.reuse.old_folder import OldFolder, find_old_folder
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.recover.wal.stop_point import shown
 from threefold.storage.stores.store import ObjectStore
@@ -143,9 +143,9 @@ def _check_folder_and_addresses(request: RecoveryRequest, old: OldFolder | None)
         check_first(request.into, None, checked=may_be_replaced)
 
 
-def _begin_deciding_connections(request: RecoveryRequest, clock: Clock, progress: Progress) -> Connections:
+def _begin_deciding_connections(request: RecoveryRequest, clock: Clock, progress: Progress) -> OutboundConnections:
     """Begin to decide whether the recovered server takes the old one's place, or is an isolated copy."""
-    connections = Connections.of(
+    connections = OutboundConnections.of(
         request.protected,
         clock,
         progress,
@@ -293,7 +293,7 @@ def _note_missing_access(destination: Destination, owner: Account | None, progre
             progress.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
 
 
-def _server(start: ServerOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:
+def _server(start: StartOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:
     """Create the `Server` object for the recovered folder, without starting PostgreSQL."""
     return Server(
         binaries,

@@ -57,7 +57,7 @@ def test_a_stop_or_an_empty_setting_alone_is_no_release(settings, state):
 def test_the_command_installs_the_services_that_the_last_release_has_removed(settings, monkeypatch, capsys):
     class Released(ExistingPrimary):
         async def commits(self):
-            return primary_steps.Commits("", "on", frozenset())
+            return primary_steps.CommitSettings("", "on", frozenset())
 
     def names_service(units, *, released):
         monkeypatch.setattr(leave, "_release", lambda *_: ({"released": released}, None))

@@ -22,7 +22,7 @@ from threefold.kernel.output.notes import Doubt, StoreAway
 from threefold.protect.primary.active_site import GUARD_SESSION
 from threefold.protect.primary.commit_wait import GOES_ON, Effect, commit_finding
 from threefold.recover.estimate.estimate import DEFAULT_RATES
-from threefold.recover.estimate.outlook import Outlook
+from threefold.recover.estimate.outlook import RecoveryOutlook
 
 ALL = ("S1", "S2", "S3")
 STOPPED = LeaderSeen("stopped", "", 30.0)
@@ -50,7 +50,7 @@ def printed(capsys, monkeypatch):
 
     def show(status, notes=(), *, snapshots=1, folder=None, points=None):
         watcher = Watcher("watching", "", [], WatchState(""))
-        outlook = Outlook(SimpleNamespace(total=90), None, DEFAULT_RATES, (), None, False)
+        outlook = RecoveryOutlook(SimpleNamespace(total=90), None, DEFAULT_RATES, (), None, False)
         whole = SystemStatus(status, points or points_with(snapshots), watcher, outlook if snapshots else None)
         if not any(each.answers for each in status.stores):
             whole = SystemStatus(status, Unavailable("too few stores answer"), watcher)

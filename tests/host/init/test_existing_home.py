@@ -14,7 +14,7 @@ from threefold.cli.shared.existing_database import after_stop
 from threefold.cli.shared.options import KeyOptions
 from threefold.host.init.create import create_home, random_ports
 from threefold.host.init.existing_primary import ExistingPrimary
-from threefold.host.init.primary_steps import Commits
+from threefold.host.init.primary_steps import CommitSettings
 from threefold.host.up import stack as stack_module
 from threefold.host.up.file_agents import local_agents
 from threefold.host.up.flow import start_agents
@@ -52,8 +52,8 @@ def test_only_stores_of_this_machine_are_served_and_a_lost_one_stops_nothing(tmp
 
 def test_commits_wait_for_stopped_stores_even_if_a_draas_server_runs(tmp_path: Path) -> None:
     class Streaming(ExistingPrimary):
-        async def commits(self) -> Commits:
-            return Commits("threefold", "on", frozenset({"threefold"}))
+        async def commits(self) -> CommitSettings:
+            return CommitSettings("threefold", "on", frozenset({"threefold"}))
 
     facts, lines = asyncio.run(after_stop(_existing_home(tmp_path / "crm"), Streaming("user=threefold")))
     assert facts == {"commits_wait": True}

@@ -21,7 +21,7 @@ from threefold.host.init.from_stores import given as disks
 from threefold.host.init.from_stores.folder import draft_of, write_folder
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.init.from_stores.members import members_of, voters_among
-from threefold.host.init.from_stores.reading import Promotion, Reading, _promotion
+from threefold.host.init.from_stores.reading import Promotion, StoredSystem, _promotion
 from threefold.host.init.from_stores.review import GROUPS, HARMLESS, WHOLE_SECTIONS
 from threefold.host.init.from_stores.successor import (
     mark_recovered,
@@ -35,7 +35,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.files.wiring.files_secrets import store_keys
-from threefold.recover.before.find_systems import Search
+from threefold.recover.before.find_systems import SystemSearch
 from threefold.recover.sheet.recovery_sheet import has_sheet, write_sheet
 from threefold.recover.sheet.server import ServerFacts
 from threefold.settings.components import open_stores
@@ -63,23 +63,23 @@ def _keys(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv(f"S{number}_SECRET", f"secret-{number}")
 
 
-def _reading(tables: dict[str, Any] | None = None, ids: str = "ca", **changes: Any) -> Reading:
+def _reading(tables: dict[str, Any] | None = None, ids: str = "ca", **changes: Any) -> StoredSystem:
     tables = {"system": {"name": "shop", "dsn": DSN}, "store": STORES} | (tables or {})
     stored = StoredSettings("shop", tables, incarnations={name: name for name in "abc"}, number=1)
     formats = {f"S{number}": Format(1, "", each) for number, each in enumerate(ids, 1)}
-    found = Reading(
+    found = StoredSystem(
         Keyring(b"k" * 32), stored, formats, tuple(formats), INITIAL_MEMBERSHIP, ServerFacts(), None, {}, ()
     )
     return replace(found, **changes)
 
 
-def _members(reading: Reading, hosts: str = "ca") -> Any:
+def _members(reading: StoredSystem, hosts: str = "ca") -> Any:
     return members_of(
         given_stores([f"s3://dr/t?endpoint=https://{each}.invalid" for each in hosts], Dialogue()), reading
     )
 
 
-def _folder(place: Path, reading: Reading) -> tuple[Settings, Any]:
+def _folder(place: Path, reading: StoredSystem) -> tuple[Settings, Any]:
     draft = draft_of(place / "dr", reading, _members(reading))
     return write_folder(place / "dr", draft, draft.held), draft.held
 
@@ -197,7 +197,7 @@ def test_only_the_stores_that_vote_today_are_asked_for_the_last_switch() -> None
 async def test_a_disk_that_cannot_be_searched_is_not_taken_for_an_empty_one(tmp_path: Path, monkeypatch) -> None:
     (tmp_path / "journal").mkdir()
     monkeypatch.setattr(disks, "_buckets", lambda *_: ["dr"])
-    monkeypatch.setattr(disks, "search_store", AsyncMock(return_value=Search(trouble=Unknown("no answer"))))
+    monkeypatch.setattr(disks, "search_store", AsyncMock(return_value=SystemSearch(trouble=Unknown("no answer"))))
     with pytest.raises(Unavailable, match=f"cannot search {tmp_path}: no answer"):
         await disks.located(*given_stores([str(tmp_path)], Dialogue()), None, SystemClock())
 

@@ -14,7 +14,7 @@ from threefold.cli.init.terminal import wrapped
 from threefold.features.cost.price_table import terms_of
 from threefold.health.checks.requirements import check_keys
 from threefold.health.requirements.activity import ASSUMED, DAY_S, Activity
-from threefold.host.init.for_database.outlook import Outlook, outlook_of
+from threefold.host.init.for_database.outlook import StoresOutlook, outlook_of
 from threefold.host.init.for_database.trial import StoreTrial, Trial
 from threefold.kernel.output.finding import Severity
 from threefold.settings.sections.sections import Settings
@@ -32,7 +32,7 @@ def _settings(*stores: dict) -> Settings:
     return Settings(system=system, keys={"master": "file:key"}, store=tables)
 
 
-def _outlook(*stores: dict, times_ms: tuple[int, ...] = (40, 40, 40), commits_s: float = 1.0) -> Outlook:
+def _outlook(*stores: dict, times_ms: tuple[int, ...] = (40, 40, 40), commits_s: float = 1.0) -> StoresOutlook:
     tests = {f"S{number}": StoreTrial(each / 1000) for number, each in enumerate(times_ms, 1)}
     return outlook_of(_settings(*stores), Trial(tests, replace(ASSUMED, commits_s=commits_s), 10e9))
 

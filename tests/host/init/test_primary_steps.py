@@ -2,15 +2,15 @@
 
 import pytest
 
-from threefold.host.init.primary_steps import Commits, released_names, wait_settings
+from threefold.host.init.primary_steps import CommitSettings, released_names, wait_settings
 from threefold.kernel.errors import Refused
 from threefold.postgres.hba_refusal import access_line, client_address, is_access_rule
 
 AGENT = ["threefold_files"]
 
 
-def _commits(names: str, level: str | None = "on") -> Commits:
-    return Commits(names, level, frozenset())
+def _commits(names: str, level: str | None = "on") -> CommitSettings:
+    return CommitSettings(names, level, frozenset())
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,8 @@ def test_another_standby_keeps_its_guarantee_and_blocks_no_new_commits() -> None
     with pytest.raises(Refused, match="replica does not confirm"):
         wait_settings(_commits("replica", "local"), [], sync=True)
     assert (
-        wait_settings(Commits("Replica", "local", frozenset({"Replica"})), [], sync=True)["synchronous_commit"] == "on"
+        wait_settings(CommitSettings("Replica", "local", frozenset({"Replica"})), [], sync=True)["synchronous_commit"]
+        == "on"
     )
 
 

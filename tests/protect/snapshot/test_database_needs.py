@@ -7,7 +7,7 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from tests.support.postgres.other_locale import create_desk
 from threefold.protect.snapshot import database_needs
-from threefold.recover.machine.sort_changes import Change, change_of
+from threefold.recover.machine.sort_changes import CollationChange, change_of
 
 
 async def test_an_order_whose_measurement_is_cut_off_counts_as_changed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -18,5 +18,5 @@ async def test_an_order_whose_measurement_is_cut_off_counts_as_changed(monkeypat
         monkeypatch.setattr(database_needs, "digests_query", lambda *_, **__: cancelled)
         (unmeasured, *_), _ = await database_needs.read_needs(primary.dsn(), "test")
     (here,) = measured.collations
-    assert change_of(here, measured.collations) is Change.NONE
-    assert change_of(here, unmeasured.collations) is Change.SORTING
+    assert change_of(here, measured.collations) is CollationChange.NONE
+    assert change_of(here, unmeasured.collations) is CollationChange.SORTING

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.recover.attack.attack_traces import Evidence, Sign, find_traces
+from threefold.recover.attack.attack_traces import AttackEvidence, Sign, find_traces
 from threefold.storage.stores.object_version import Version
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
@@ -58,7 +58,7 @@ class Life:
 
     def traces(self, **more):
         return find_traces(
-            [Evidence(name, list(map(tuple, keys.values())), **more) for name, keys in self.stores.items()]
+            [AttackEvidence(name, list(map(tuple, keys.values())), **more) for name, keys in self.stores.items()]
         )
 
     def signs(self):
@@ -192,4 +192,4 @@ def test_a_burst_of_segments_began_after_the_previous_segment_or_where_its_entri
 
 def test_empty_stores_have_no_traces():
     assert find_traces([]) is None
-    assert find_traces([Evidence("S1", [])]) is None
+    assert find_traces([AttackEvidence("S1", [])]) is None

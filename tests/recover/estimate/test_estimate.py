@@ -25,7 +25,7 @@ from threefold.recover.estimate.estimate import (
     rates_from,
     rates_sentences,
 )
-from threefold.recover.estimate.outlook import NO_FILES, StoredFiles, outlook_of, snapshots_of, stored_files
+from threefold.recover.estimate.outlook import NO_FILES, ReportedFiles, outlook_of, snapshots_of, stored_files
 from threefold.storage.vault.manifest import DamagedFile, Summary
 
 LARGE = Sizes(3 * 10**9, 2 * 10**9, 15_000, 800 * 10**6)
@@ -94,7 +94,7 @@ def test_a_set_without_a_report_is_named_and_a_lost_agent_still_gives_its_sizes(
     sets = [WantedSet(name, "/", "threefold_files", True) for name in ("media", "keys")]
     reports = SetStatus("media", "/", True, files=7, bytes=7000), SetStatus("keys", "/", True, starting=True)
     files = stored_files(sets, {"threefold_files": (AgentStatus("", "", 1, "", "stopped", sets=reports), True)})
-    assert files == StoredFiles(7, 7000, ("keys",))
+    assert files == ReportedFiles(7, 7000, ("keys",))
     assert basis(outlook_of([_snapshot(1)], Lsn(2 * MB16), files, DEFAULT_RATES))[:2] == [
         "1.0 GB of snapshot, 16.8 MB of log, 7 files (7.0 kB).",
         "Without the files of keys: their size is unknown.",

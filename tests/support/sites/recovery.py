@@ -29,7 +29,7 @@ from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
 from threefold.protect.snapshot.server_record import record_server
 from threefold.recover.plan.log import LogOpener, OpenLog
 from threefold.recover.plan.targets import Target
-from threefold.recover.request import RecoveryRequest, RecoveryResult, ServerOptions
+from threefold.recover.request import RecoveryRequest, RecoveryResult, StartOptions
 from threefold.recover.run import recover
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
@@ -233,7 +233,7 @@ async def recover_server(
     **more: object,
 ) -> AsyncIterator[tuple[RecoveryResult, Callable[..., object]]]:
     home = folder("tf-recover-")
-    serving = ServerOptions(find_binaries, free_port(), settings={"fsync": "off", "shared_buffers": "16MB"})
+    serving = StartOptions(find_binaries, free_port(), settings={"fsync": "off", "shared_buffers": "16MB"})
     recovery = None
     try:
         request = RecoveryRequest(target, into or home / "data", start=serving, **more)

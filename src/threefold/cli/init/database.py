@@ -29,11 +29,11 @@ from threefold.health.checks.survival import survival_of
 from threefold.health.requirements.applications import after_row_text
 from threefold.health.requirements.cluster_rules import one_address
 from threefold.host.init.create import checked_passphrase, refuse_unless_new, store_ports
-from threefold.host.init.for_database.files import FileChoice, Part, name_from
+from threefold.host.init.for_database.files import ApplicationPath, FileChoice, name_from
 from threefold.host.init.for_database.folder import Choices, creating_folder
-from threefold.host.init.for_database.login import Login, login_of
+from threefold.host.init.for_database.login import DatabaseLogin, login_of
 from threefold.host.init.for_database.outlook import outlook_of
-from threefold.host.init.for_database.stores import Bucket, Disk, stores_of
+from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice, stores_of
 from threefold.host.init.for_database.trial import Trial, run_trial
 from threefold.host.init.settings_change import store_secret
 from threefold.host.init.unattended import Unattended, completed
@@ -72,7 +72,7 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     login = login_of(database, given.role or REPLICATION_USER, dialogue)
     applications = _applications(login, given.application)
     stores = stores_of(given.store or [], folder, dialogue)
-    store_folders = [each.folder for each in stores if isinstance(each, Disk) and each.folder]
+    store_folders = [each.folder for each in stores if isinstance(each, DiskStoreChoice) and each.folder]
     parts = FileChoice(login, [folder, *store_folders], dialogue).choose(applications, given.files or [])
     unattended = completed(unattended, dialogue, may_limit=login.manager is None)  # a cluster has its own fail-over
     choices = Choices(given.name or name_from(login.database, "database"), login, stores, ports, parts, unattended)
@@ -143,7 +143,7 @@ def check_names(given: InitOptions) -> None:
         raise BadInput(f"there is no preset {given.application!r}", hint=hint)
 
 
-def _applications(login: Login, named: str | None) -> Sequence[Application]:
+def _applications(login: DatabaseLogin, named: str | None) -> Sequence[Application]:
     found = login.recognised.applications
     if named is None:
         return found
@@ -179,15 +179,15 @@ def _store_lines(choices: Choices, folder: Path, trial: Trial) -> Iterator[tuple
             yield "", f"{name} {verdict(tested)}"
 
 
-def _address(chosen: Bucket | Disk, folder: Path) -> str:
-    if isinstance(chosen, Disk):
+def _address(chosen: RemoteStoreChoice | DiskStoreChoice, folder: Path) -> str:
+    if isinstance(chosen, DiskStoreChoice):
         return str(chosen.folder or folder / local_files.STORAGE / chosen.name)
     store = chosen.store
     address = " at ".join(filter(None, (store.url, store.endpoint or store.region)))
     return address if store.secret else f"{address}, with this machine's identity"
 
 
-def _limit(part: Part) -> str:
+def _limit(part: ApplicationPath) -> str:
     """What no setting changes about these files; "" if there is nothing."""
     application, preset = part.application, part.preset
     return after_row_text(application, preset) if application and preset and preset.after_row else ""
@@ -216,7 +216,7 @@ def _warnings(choices: Choices) -> Iterator[str]:
         yield f"This login cannot look for applications in {', '.join(unseen)}. Any files of theirs are not protected."
 
 
-def _cluster_warnings(login: Login) -> Iterator[str]:
+def _cluster_warnings(login: DatabaseLogin) -> Iterator[str]:
     if (manager := login.manager) is None:
         return
     named = hosts.split(login.dsn)
@@ -253,6 +253,8 @@ def _facts(choices: Choices, applications: Sequence[Application], folder: Path) 
         ],
         "unprotected": [each.name for each in choices.parts if each.is_unprotected],
         # As without --database, `stores` has the ports of the storage servers on this machine.
-        "stores": [port for each, port in zip(choices.stores, choices.ports, strict=True) if isinstance(each, Disk)],
-        "buckets": [each.store.url for each in choices.stores if isinstance(each, Bucket)],
+        "stores": [
+            port for each, port in zip(choices.stores, choices.ports, strict=True) if isinstance(each, DiskStoreChoice)
+        ],
+        "buckets": [each.store.url for each in choices.stores if isinstance(each, RemoteStoreChoice)],
     }

@@ -26,7 +26,7 @@ from threefold.health.alerts.channels import failure_of
 from threefold.host.init.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
 from threefold.host.init.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.stores import Disk, stores_of
+from threefold.host.init.for_database.stores import DiskStoreChoice, stores_of
 from threefold.host.init.for_database.trial import Trial, run_trial
 from threefold.host.init.key_reach import other_system
 from threefold.host.init.unattended import Unattended, completed, from_options
@@ -217,7 +217,7 @@ def _summary(choices: DeskChoices, settings: Settings) -> Iterator[tuple[str, st
     for chosen, store in zip(choices.stores, settings.store, strict=True):
         yield (
             f"store {store.name}",
-            "a folder, which is lost with this machine" if isinstance(chosen, Disk) else store.url,
+            "a folder, which is lost with this machine" if isinstance(chosen, DiskStoreChoice) else store.url,
         )
 
 

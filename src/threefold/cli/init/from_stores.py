@@ -30,8 +30,8 @@ from threefold.host.init.from_stores.folder import draft_of, write_folder
 from threefold.host.init.from_stores.given import GivenStore, given_stores, located, serving_disks
 from threefold.host.init.from_stores.members import Member, members_of, voters_among
 from threefold.host.init.from_stores.missing_secrets import OF_THE_PRIMARY, waiting_settings
-from threefold.host.init.from_stores.reading import Reading, choose_system, read_system, with_last_switch
-from threefold.host.init.from_stores.review import Held
+from threefold.host.init.from_stores.reading import StoredSystem, choose_system, read_system, with_last_switch
+from threefold.host.init.from_stores.review import HeldSettings
 from threefold.host.init.from_stores.successor import has_own_database
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
@@ -81,10 +81,10 @@ class Made:
     """The new folder. ``held``: what stays switched off. ``accepted``: what was shown, and is used."""
 
     settings: Settings
-    reading: Reading
+    reading: StoredSystem
     members: Sequence[Member]
-    held: Sequence[Held]
-    accepted: Sequence[Held]
+    held: Sequence[HeldSettings]
+    accepted: Sequence[HeldSettings]
     owns_primary: bool
 
 
@@ -189,7 +189,7 @@ async def make_folder(
     return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary)
 
 
-async def _read(stores: Sequence[GivenStore], name: str, request: Request, dialogue: Dialogue) -> Reading:
+async def _read(stores: Sequence[GivenStore], name: str, request: Request, dialogue: Dialogue) -> StoredSystem:
     """Ask again for a mistyped passphrase: a new start would also ask for every access key."""
     is_typed = dialogue.interactive and not (request.opener or opener_of_environment())
     for _ in range(_RETRIES if is_typed else 0):
@@ -210,7 +210,7 @@ def _opener(request: Request, system: str) -> Opener:
     return opener
 
 
-def _of_desk(offered: Sequence[Held], tables: Tables, url: str, output: Output) -> list[Held]:
+def _of_desk(offered: Sequence[HeldSettings], tables: Tables, url: str, output: Output) -> list[HeldSettings]:
     """Return the settings that connect to the emergency desk at ``url``, or serve it. Typing it is the consent."""
     if not url:
         return []
@@ -221,7 +221,9 @@ def _of_desk(offered: Sequence[Held], tables: Tables, url: str, output: Output) 
     return [each for each in offered if (section, key) in each.paths]
 
 
-def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, output: Output) -> list[Held]:
+def _accepted(
+    offered: Sequence[HeldSettings], request: Request, dialogue: Dialogue, output: Output
+) -> list[HeldSettings]:
     """Show each group of keys, and use it if the user agrees. Without a terminal, that takes --trust-settings."""
     accepted = []
     for each in offered if request.trust or dialogue.interactive else ():
@@ -233,7 +235,7 @@ def _accepted(offered: Sequence[Held], request: Request, dialogue: Dialogue, out
     return accepted
 
 
-def _refuse_unread(stores: Sequence[GivenStore], members: Sequence[Member], reading: Reading) -> None:
+def _refuse_unread(stores: Sequence[GivenStore], members: Sequence[Member], reading: StoredSystem) -> None:
     """Raise Unavailable if only one store was read although more were given: a typing error must not cost commits."""
     read = [each.given.address for each in members if each.given and each.answers]
     unread = [each.address for each in stores if each.name not in reading.answering]
@@ -292,7 +294,7 @@ def _facts(made: Made) -> dict[str, Any]:
     }
 
 
-def _held_facts(held: Held) -> dict[str, Any]:
+def _held_facts(held: HeldSettings) -> dict[str, Any]:
     return {"keys": list(map(dotted, held.paths)), "lines": held.lines, "why": held.why, "give_again": held.lacks}
 
 
@@ -356,7 +358,7 @@ def _summary(made: Made) -> Iterator[tuple[str, str]]:
         yield "erasures", f"read from the stores; copy the ledger of an earlier release to {ledger}"
 
 
-def held_lines(held: Sequence[Held], heading: str) -> Iterator[str]:
+def held_lines(held: Sequence[HeldSettings], heading: str) -> Iterator[str]:
     if held:
         yield heading
     for each in held:

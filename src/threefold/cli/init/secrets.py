@@ -19,7 +19,7 @@ from threefold.cli.shared.output import Output
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores.credentials import add_credentials
 from threefold.host.init.from_stores.given import given_stores
-from threefold.host.init.from_stores.missing_secrets import Secret, Waiting, give, waiting_settings
+from threefold.host.init.from_stores.missing_secrets import Secret, WaitingSettings, give, waiting_settings
 from threefold.host.init.from_stores.successor import ROLE_PASSWORD
 from threefold.host.init.settings_change import store_secret
 from threefold.host.init.unattended import Unattended
@@ -75,7 +75,7 @@ class SecretQuestions:
         if password:
             store_secret(self._config, reference.removeprefix("file:"), password)
 
-    def _complete(self, waiting: Waiting) -> bool:
+    def _complete(self, waiting: WaitingSettings) -> bool:
         """Get all secrets of some settings, and return whether these are now in use."""
         for path, value in waiting.values.items():  # a secret is given only after its destination was shown
             self._dialogue.say(f"  {value_text(dotted(path))[1:-1]} = {value_text(value)}")
@@ -116,7 +116,7 @@ class SecretQuestions:
         if failed := [f"{name} ({why})" for name, why in reasons.items() if why]:
             self._output.warn(escape(f"the test alert to {together(failed)} failed. To correct: threefold alerts set"))
 
-    def _warn_of(self, left: Sequence[Waiting]) -> None:
+    def _warn_of(self, left: Sequence[WaitingSettings]) -> None:
         secrets = [secret for each in left for secret in each.secrets]
         missing = [secret.title for secret in secrets]
         missing += [f"your consent to {dotted(each.off[0])}" for each in left if not each.secrets]

@@ -13,7 +13,7 @@ from threefold.features.cost.prices import OWN
 from threefold.health.checks.site_stores import site_finding
 from threefold.health.checks.survival import worth_saying
 from threefold.health.requirements.activity import DAY_S, Activity
-from threefold.host.init.for_database.outlook import Outlook
+from threefold.host.init.for_database.outlook import StoresOutlook
 from threefold.host.init.for_database.trial import StoreTrial, Trial
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
@@ -36,7 +36,7 @@ def require_passed(trial: Trial, alternatives: Mapping[str, str]) -> None:
         raise BadInput(f"{name} has not passed its test, so no folder was made: {tested.problem}", hint=hint)
 
 
-def outlook_lines(trial: Trial, outlook: Outlook) -> Iterator[tuple[str, str]]:
+def outlook_lines(trial: Trial, outlook: StoresOutlook) -> Iterator[tuple[str, str]]:
     """Yield the delay, the price and what that assumes, each with its label."""
     if outlook.delay_s is None:
         yield "a save", "will take longer, by an unknown time: fewer than two stores work"
@@ -51,7 +51,7 @@ def outlook_lines(trial: Trial, outlook: Outlook) -> Iterator[tuple[str, str]]:
         yield "", f"assumed for {together(servers)}: {rent}{each}, and free requests"
 
 
-def provider_lines(settings: Settings, outlook: Outlook) -> Iterator[tuple[str, str]]:
+def provider_lines(settings: Settings, outlook: StoresOutlook) -> Iterator[tuple[str, str]]:
     """Name the providers of buckets that the price table lacks. A bare private address is an own server."""
     unknown = []
     for store in settings.store:
@@ -80,7 +80,7 @@ def _rate(activity: Activity) -> str:
     return f"{text} ({bases[activity.basis]})"
 
 
-def store_warnings(settings: Settings, trial: Trial, outlook: Outlook, made: Sequence[str]) -> Iterator[str]:
+def store_warnings(settings: Settings, trial: Trial, outlook: StoresOutlook, made: Sequence[str]) -> Iterator[str]:
     """Yield the failed tests, the better choices, and what the stores at the site do not survive.
 
     ``made`` names the folders that `init` has written.
@@ -111,7 +111,7 @@ def correction_steps(settings: Settings, trial: Trial) -> Iterator[str]:
         yield from (f"       threefold store repair {name} --declare-empty -c {config}" for name in servers)
 
 
-def store_facts(trial: Trial, outlook: Outlook) -> dict[str, Any]:
+def store_facts(trial: Trial, outlook: StoresOutlook) -> dict[str, Any]:
     """Return the same for --json."""
     tests = [
         {

@@ -17,13 +17,13 @@ from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.binaries import Binaries, account
-from threefold.recover.request import ServerOptions
+from threefold.recover.request import StartOptions
 
 _SOCKET_NUMBER: Final = 5432  # names the socket; no port is opened
 
 
 @contextmanager
-def private_server(find_binaries: Callable[[int], Binaries], settings: Mapping[str, str]) -> Iterator[ServerOptions]:
+def private_server(find_binaries: Callable[[int], Binaries], settings: Mapping[str, str]) -> Iterator[StartOptions]:
     """The server for the replay. SIGTERM, with which Patroni cancels a method, cancels the block."""
     loop = asyncio.get_running_loop()
     task = asyncio.current_task()
@@ -39,7 +39,7 @@ def private_server(find_binaries: Callable[[int], Binaries], settings: Mapping[s
         with TemporaryDirectory(prefix="threefold-") as folder:
             if os.geteuid() == 0:
                 os.chown(folder, account().uid, account().gid)
-            yield ServerOptions(find_binaries, _SOCKET_NUMBER, "", Path(folder), settings=settings, for_patroni=True)
+            yield StartOptions(find_binaries, _SOCKET_NUMBER, "", Path(folder), settings=settings, for_patroni=True)
     except asyncio.CancelledError:
         if not terminated.is_set():
             raise

@@ -30,7 +30,7 @@ from threefold.recover.folder.marker import Marker
 from threefold.recover.machine.clusters import debian_clusters
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.request import RecoveryResult
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 
 _NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last commits.")
 _PHASES = {
@@ -80,7 +80,7 @@ def facts(done: RecoveryResult) -> dict[str, Any]:
     }
 
 
-def isolation(connections: Connections) -> dict[str, Any]:
+def isolation(connections: OutboundConnections) -> dict[str, Any]:
     """Whether the result is an isolated copy, why, and which connections to other servers are disabled."""
     decision = connections.decision
     return {

@@ -40,7 +40,7 @@ from threefold.recover.folder.system_id import system_id
 from threefold.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.recover.plan.targets import Latest
 from threefold.recover.point.stored_histories import has_history
-from threefold.recover.request import RecoveryRequest, ServerOptions
+from threefold.recover.request import RecoveryRequest, StartOptions
 from threefold.recover.run import recover as recover_now
 from threefold.settings.components import Components, journal_of
 from threefold.settings.deployment_reader import deployment_of
@@ -127,7 +127,7 @@ def _request(
     given: RecoverOptions,
     arguments: Arguments,
     parts: Components,
-    start: ServerOptions | None,
+    start: StartOptions | None,
     lock_folder: Callable[[], None],
 ) -> RecoveryRequest:
     """Translate the options into the request for the engine."""
@@ -161,12 +161,12 @@ def _request(
 
 def _server_options(
     given: RecoverOptions, parts: Components, overrides: dict[str, str]
-) -> AbstractContextManager[ServerOptions | None]:
+) -> AbstractContextManager[StartOptions | None]:
     """Return the context that yields how PostgreSQL is started, or None if it is not."""
     if given.datadir is not None:
         return private_server(parts.binaries, overrides)
     if given.start:
-        return nullcontext(ServerOptions(parts.binaries, given.port, settings=overrides))
+        return nullcontext(StartOptions(parts.binaries, given.port, settings=overrides))
     return nullcontext(None)
 
 

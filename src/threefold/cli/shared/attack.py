@@ -13,7 +13,7 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Threef
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import plural, size, together
 from threefold.kernel.parsing.time_text import iso_milliseconds, read_moment
-from threefold.recover.attack.attack_evidence import Search, search_for_traces
+from threefold.recover.attack.attack_evidence import TraceSearch, search_for_traces
 from threefold.recover.attack.attack_traces import Sign, Trace, Traces
 from threefold.storage.stores.address import StoreConfig, is_sftp
 from threefold.storage.stores.keeping import ATTACK_PAGE
@@ -90,7 +90,7 @@ async def showing_traces(
         raise
 
 
-def _warn_of_gaps(search: Search, configs: Sequence[StoreConfig], output: Output) -> None:
+def _warn_of_gaps(search: TraceSearch, configs: Sequence[StoreConfig], output: Output) -> None:
     """Name the stores that could not be searched, and the buckets that may have lost objects of the chosen time."""
     if search.failed:
         output.warn(f"{together(search.failed)} could not be searched for the traces of an attack")

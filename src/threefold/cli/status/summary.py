@@ -33,7 +33,7 @@ from threefold.postgres.host_choice import Role
 from threefold.protect.primary.commit_wait import WAIT
 from threefold.protect.reports.survival import Survival
 from threefold.recover.estimate.estimate import about
-from threefold.recover.estimate.outlook import Outlook
+from threefold.recover.estimate.outlook import RecoveryOutlook
 
 # Findings that belong to an outage, and still have a reason or a remedy of their own.
 ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})
@@ -181,7 +181,7 @@ def _is_said(note: str, status: ProtectionStatus) -> bool:
     return isinstance(note, Doubt)
 
 
-def _time_lines(outlook: Outlook | None) -> list[str]:
+def _time_lines(outlook: RecoveryOutlook | None) -> list[str]:
     """Say how long a recovery would take, and whether a drill has measured its speed."""
     if outlook is None:
         return []

@@ -28,7 +28,7 @@ from threefold.kernel.output.words import duration, size
 from threefold.postgres.host_choice import HostState, Role
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.recover.estimate.estimate import about
-from threefold.recover.estimate.outlook import Outlook
+from threefold.recover.estimate.outlook import RecoveryOutlook
 
 _MAX_ALERTS: Final = 3
 
@@ -66,7 +66,7 @@ def other_lines(whole: SystemStatus) -> list[RenderableType]:
     return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
 
 
-def _outlook_lines(outlook: Outlook | None) -> list[str]:
+def _outlook_lines(outlook: RecoveryOutlook | None) -> list[str]:
     if outlook is None:
         return []
     lines = [f"A recovery from the stores would take {about(outlook.seconds.total)}:"]

@@ -40,7 +40,7 @@ from threefold.health.status.json_form import status_json
 from threefold.health.status.setup_list import SetupItem, setup_list
 from threefold.host.init import primary_steps
 from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import Access
+from threefold.host.init.existing_primary import RoleAccess
 from threefold.host.init.from_stores import successor
 from threefold.host.init.from_stores.first_login import first_login
 from threefold.host.init.primary_steps import setting_statements, wait_settings
@@ -230,7 +230,7 @@ class ExistingPrimarySteps:
         if refusal := await lone_store_refusal(settings, may_release=successor.has_own_database(settings)):
             raise refusal
 
-    async def _reach_primary(self, stack: Stack) -> Access:
+    async def _reach_primary(self, stack: Stack) -> RoleAccess:
         """Wait until the active site's primary answers. Until then the stores can serve a recovery.
 
         Waiting commits can have taken all its connections. Only our servers end that, so they then start first.
@@ -269,7 +269,7 @@ class ExistingPrimarySteps:
         self.primary = active or self.primary
         return system
 
-    async def _prepare(self, access: Access) -> None:
+    async def _prepare(self, access: RoleAccess) -> None:
         """Apply or show what the role needs. Raises Refused if it cannot work."""
         if successor.is_new(self._home.settings):
             self._home, self.primary = await first_login(self._home, self.primary, access, self._administrator)
@@ -308,7 +308,7 @@ class ExistingPrimarySteps:
                     f"the files that the rows of database {name} refer to may go unchecked: {error.message}"
                 )
 
-    async def _apply(self, administrator: Administrator) -> Access:
+    async def _apply(self, administrator: Administrator) -> RoleAccess:
         await administrator.prepare_role(self.primary)
         access = await self.primary.access(password_is_right=successor.is_new(self._home.settings))
         if access.lines:

@@ -11,7 +11,7 @@ from rich.markup import escape
 
 from threefold.cli.up.own_primary import quoted
 from threefold.host.init import primary_steps as slot_limit
-from threefold.host.init.existing_primary import Access, ExistingPrimary
+from threefold.host.init.existing_primary import ExistingPrimary, RoleAccess
 from threefold.host.init.primary_steps import Rights, role_statements, setting_statements
 from threefold.host.up.schedule import shown
 from threefold.kernel.errors import Refused, ThreefoldError
@@ -45,7 +45,7 @@ class LastStep:
         return bool(self.statements or self.steps)
 
 
-def not_prepared(home: Home, primary: ExistingPrimary, access: Access, *, applied: bool) -> Refused:
+def not_prepared(home: Home, primary: ExistingPrimary, access: RoleAccess, *, applied: bool) -> Refused:
     """What the role lacks, with the steps as the hint. ``applied``: an administrator's login could not solve it."""
     problem = access.error.message if access.error else f"the role {primary.role} lacks pg_monitor"
     password = home.settings.system.password or "the file ~/.pgpass"

@@ -35,10 +35,10 @@ from threefold.recover.before.recovery_points import (
     periods_of,
 )
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, Sizes, about, estimate, rates_sentences
-from threefold.recover.estimate.outlook import StoredFiles, stored_files
+from threefold.recover.estimate.outlook import ReportedFiles, stored_files
 from threefold.recover.folder.destination import Destination, existing_parent
 from threefold.recover.plan.histories import HistoryChoice, part_for, within_fork
-from threefold.recover.plan.replay_plan import Plan, choose, pinned_snapshot, time_target, with_exact_time
+from threefold.recover.plan.replay_plan import ReplayPlan, choose, pinned_snapshot, time_target, with_exact_time
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Target, Time, parse_target
 from threefold.recover.point.after_upgrade import programs_for
 from threefold.recover.point.history_question import HistoryFacts
@@ -134,7 +134,7 @@ class PlannedRecovery:
     is to the newest state, and work may have gone on unprotected after it.
     """
 
-    plan: Plan
+    plan: ReplayPlan
     files_bytes: int | None
     takes: str
     warnings: list[str]
@@ -268,13 +268,13 @@ async def _measured(parts: Components) -> tuple[Rates, Recovered | None]:
     return rates, last
 
 
-async def _stored_files(parts: Components) -> StoredFiles:
+async def _stored_files(parts: Components) -> ReportedFiles:
     sets = wanted_sets(parts.settings)
     standbys = {each.standby for each in sets}
     return stored_files(sets, {name: await find_agent(parts.stores, parts.keyring, name) for name in standbys})
 
 
-def _database_bytes(plan: Plan) -> int:
+def _database_bytes(plan: ReplayPlan) -> int:
     return plan.snapshot.size + plan.wal_bytes + plan.snapshot.segment_size
 
 

@@ -25,7 +25,7 @@ from threefold.postgres.binaries import Binaries, account
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.recover.folder.writing import write_durably
-from threefold.recover.request import ServerOptions
+from threefold.recover.request import StartOptions
 from threefold.storage.vault.server_record import ServerRecord
 
 PORT: Final = 5432  # only part of the socket's name
@@ -84,13 +84,13 @@ def own_settings(record: ServerRecord, major: int) -> dict[str, str]:
 
 def server_options(
     workspace: Workspace, sandbox: Sandbox, binaries: Binaries, settings: Mapping[str, str]
-) -> ServerOptions:
+) -> StartOptions:
     """Creates the folder for the socket."""
     workspace.sockets.mkdir(mode=0o700)
     if os.geteuid() == 0:
         owner = account()
         os.chown(workspace.sockets, owner.uid, owner.gid)
-    return ServerOptions(
+    return StartOptions(
         lambda _: binaries, PORT, "", workspace.sockets, None, settings, sandbox.for_server(workspace.path)
     )
 

@@ -36,7 +36,7 @@ from threefold.protect.reports.wake_up import current_leader
 from threefold.recover.estimate import estimate as recovery_time
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.plan.log import OpenLog, open_quorum_log
-from threefold.recover.plan.replay_plan import Plan, choose
+from threefold.recover.plan.replay_plan import ReplayPlan, choose
 from threefold.recover.plan.targets import Latest
 from threefold.recover.point.protected_server import FRESH
 from threefold.recover.server_settings.recorded_settings import record_at
@@ -87,7 +87,9 @@ def doubt_about(leader: LeaderStatus | None, now: datetime) -> str:
     return "; ".join(each.text for each in leader.commits.problems if effect_of(each) is not Effect.BLOCKED)
 
 
-async def recovery_point(start: LogAtStart, plan: Plan, replayed_to: Lsn, pg_wal: Path, clock: Clock) -> RecoveryPoint:
+async def recovery_point(
+    start: LogAtStart, plan: ReplayPlan, replayed_to: Lsn, pg_wal: Path, clock: Clock
+) -> RecoveryPoint:
     confirmed_end = start.log.extent.end
     count, replayed = await _replayed(plan, replayed_to, pg_wal, clock)
     lost = await _lost(start.log, plan, replayed_to)
@@ -120,7 +122,9 @@ def _span(newest_kept: datetime, lost: Sequence[TimedRecord]) -> float:
     return max([0.0, *((each.at - newest_kept).total_seconds() for each in lost)])
 
 
-async def _replayed(plan: Plan, replayed_to: Lsn, pg_wal: Path, clock: Clock) -> tuple[int | None, list[TimedRecord]]:
+async def _replayed(
+    plan: ReplayPlan, replayed_to: Lsn, pg_wal: Path, clock: Clock
+) -> tuple[int | None, list[TimedRecord]]:
     """The number of replayed commits, None if counting takes too long, and the newest of them."""
     count, until, end = 0, clock.monotonic() + _COUNT_S, int(replayed_to)
     newest: list[TimedRecord] = []
@@ -134,7 +138,7 @@ async def _replayed(plan: Plan, replayed_to: Lsn, pg_wal: Path, clock: Clock) ->
     return count, newest
 
 
-async def _lost(log: OpenLog, plan: Plan, replayed_to: Lsn) -> list[TimedRecord] | None:
+async def _lost(log: OpenLog, plan: ReplayPlan, replayed_to: Lsn) -> list[TimedRecord] | None:
     """The commits in the log after ``replayed_to``. A log may end within a record, which is no commit."""
     extent = log.extent
     if extent.part != plan.snapshot.part or extent.end - replayed_to > _MAX_LOST_BYTES:

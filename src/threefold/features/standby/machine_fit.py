@@ -34,7 +34,7 @@ from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.check import MachineCheck
 from threefold.recover.machine.needs import locales_in_use
 from threefold.recover.machine.offer import inspect_offer
-from threefold.recover.machine.requirements import LACKS, Effect, lacks
+from threefold.recover.machine.requirements import LACKS, LackEffect, lacks
 from threefold.recover.machine.sort_history import with_unknown_order
 from threefold.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.recover.replay.opening import reserved
@@ -155,8 +155,8 @@ class MachineFit:
         now = replace(records[-1], databases=(*records[-1].databases, *unrecorded))
         check = MachineCheck(runner.server.binaries, NoProgress(), records=records[-1:])
         lacking = await check.lacks(now)
-        build = next((str(each) for each in lacking if each.effect is Effect.MAY_FAIL), "")
-        faults = [str(each) for each in lacking if each.effect is not Effect.WORKS]
+        build = next((str(each) for each in lacking if each.effect is LackEffect.MAY_FAIL), "")
+        faults = [str(each) for each in lacking if each.effect is not LackEffect.WORKS]
         faults += [f"{each}: {REBUILDS}" for each in await check.differences()]
         check.records = records
         inspect = bool(unrecorded) or await check.may_sort_differently()
@@ -186,7 +186,7 @@ class MachineFit:
         record = ServerRecord(installation=newest.installation)
         offer = await asyncio.to_thread(inspect_offer, runner.server.binaries, record)
         for lack in lacks(record, offer):
-            if lack.effect is Effect.MAY_FAIL:
+            if lack.effect is LackEffect.MAY_FAIL:
                 raise NotOpened(
                     f"the standby is not promoted, because {LACKS} {lack.what}",
                     hint=f"install it as root, and restart this site's agent (or go on without it: `touch {allowed}`):"

@@ -32,7 +32,7 @@ from threefold.recover.folder.marker import Marker
 from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.check import MachineCheck
 from threefold.recover.plan.log import OpenLog
-from threefold.recover.plan.replay_plan import Plan, choose
+from threefold.recover.plan.replay_plan import ReplayPlan, choose
 from threefold.recover.plan.targets import Latest
 from threefold.recover.replay.completion import prepare_replay, unlock
 from threefold.recover.server_settings.configure import write_files
@@ -48,7 +48,7 @@ _COMPARED_BYTES: Final = 8 * PAGE_BYTES
 _FALLBACK: Final = "Patroni tries the next of its create_replica_methods"
 
 
-async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path | None = None) -> Plan:
+async def make_replica(deps: CopyDeps, into: Path, *, source: str, wal_dir: Path | None = None) -> ReplayPlan:
     """Create the data folder of a new Patroni replica from the newest snapshot and the log, and return the plan.
 
     ``source`` is the connection string of the server that Patroni would copy. Raises Refused if that server does not
@@ -105,7 +105,7 @@ async def _check_machine(deps: CopyDeps, major: int, record: ServerRecord | None
         )
 
 
-async def _place_log(deps: CopyDeps, log: OpenLog, plan: Plan, destination: Destination) -> None:
+async def _place_log(deps: CopyDeps, log: OpenLog, plan: ReplayPlan, destination: Destination) -> None:
     """Write the log into the replica's pg_wal, link the tablespaces that it creates, and prepare the replay."""
     async with BackgroundWal(log, plan, destination.into) as wal:
         found = await wal.finish(deps.progress)

@@ -12,7 +12,7 @@ from threefold.kernel.output.metrics import Metric, Sample
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.line_report import LineReport
-from threefold.recover.estimate.outlook import StoredFiles, outlook_of, snapshots_of
+from threefold.recover.estimate.outlook import ReportedFiles, outlook_of, snapshots_of
 
 _TASKS = {"snapshot": "snapshot", "scrub": "complete scrub", "drill": "passed drill or `threefold recover --start`"}
 
@@ -115,7 +115,7 @@ def of_leader(feed: LeaderFeed, access: StoreAccess | None, now: float) -> Itera
         yield STORE_ERRORS.of(access.health.failures(name), store=name)
 
 
-def of_recovery(leader: LeaderStatus, facts: SlowFacts, files: StoredFiles) -> Iterator[Sample]:
+def of_recovery(leader: LeaderStatus, facts: SlowFacts, files: ReportedFiles) -> Iterator[Sample]:
     """Estimate a recovery. A number cannot say what it leaves out, so it is absent while a part is unknown."""
     snapshots, drills = facts.snapshots.value, facts.drills.value
     if snapshots and drills and not files.unknown:

@@ -74,7 +74,7 @@ from threefold.protect.reports.store_memory import recall
 from threefold.protect.reports.stored_losses import StoredLosses
 from threefold.protect.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.recover.before.recovery_points import RecoveryPoints, read_recovery_points
-from threefold.recover.estimate.outlook import StoredFiles, stored_files
+from threefold.recover.estimate.outlook import ReportedFiles, stored_files
 from threefold.settings.components import Components, named_stores, primary_of
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
@@ -360,7 +360,7 @@ class _Queries:
 
     async def _assess_files(
         self, beacons: Mapping[str, BeaconSeen], commits: Commits, leader: LeaderStatus | None, now: datetime
-    ) -> tuple[tuple[SetCondition, ...], StoredFiles]:
+    ) -> tuple[tuple[SetCondition, ...], ReportedFiles]:
         sets = wanted_sets(self._settings)
         files = assess_files(sets, beacons, commits, now)
         if leader is not None and any(each.runs is False for each in files):

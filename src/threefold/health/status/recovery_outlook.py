@@ -8,13 +8,15 @@ from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import exact_duration
 from threefold.recover.before.recovery_points import RecoveryPoints
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, about, rates_sentences, sizes_text
-from threefold.recover.estimate.outlook import Outlook, outlook_of, snapshots_of
+from threefold.recover.estimate.outlook import RecoveryOutlook, outlook_of, snapshots_of
 from threefold.storage.vault.manifest import Summary
 
 LONG_LOG_HINT: Final = "run `threefold snapshot`; the leader's log says when it tries one"
 
 
-def outlook_by_log(status: ProtectionStatus, points: RecoveryPoints, max_replay_s: float | None) -> Outlook | None:
+def outlook_by_log(
+    status: ProtectionStatus, points: RecoveryPoints, max_replay_s: float | None
+) -> RecoveryOutlook | None:
     """Estimate a recovery up to the end of the log that was read. None if there is no usable snapshot."""
     if points.extent is None:
         return None
@@ -23,7 +25,7 @@ def outlook_by_log(status: ProtectionStatus, points: RecoveryPoints, max_replay_
 
 def outlook_by_leader(
     status: ProtectionStatus, summaries: tuple[Summary, ...], max_replay_s: float | None
-) -> Outlook | None:
+) -> RecoveryOutlook | None:
     """Estimate a recovery up to the position in the leader's beacon, which needs no further request."""
     if (leader := status.leader) is None:
         return None
@@ -31,17 +33,17 @@ def outlook_by_leader(
     return outlook_of(usable, leader.settled, status.stored_files, _rates(status), max_replay_s)
 
 
-def basis(outlook: Outlook) -> list[str]:
+def basis(outlook: RecoveryOutlook) -> list[str]:
     """State the sizes and the rates on which the estimate rests."""
     return [f"{sizes_text(outlook.sizes)}.", *unsized_sets(outlook), *rates_sentences(outlook.rates, outlook.sizes)]
 
 
-def unsized_sets(outlook: Outlook) -> list[str]:
+def unsized_sets(outlook: RecoveryOutlook) -> list[str]:
     """Name the sets of files that the estimate leaves out."""
     return [f"Without the files of {name}: their size is unknown." for name in outlook.unknown_sets]
 
 
-def long_log(outlook: Outlook) -> str:
+def long_log(outlook: RecoveryOutlook) -> str:
     """Say that the log exceeds the limit; empty if it does not."""
     if not outlook.log_too_long:
         return ""

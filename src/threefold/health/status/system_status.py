@@ -27,7 +27,7 @@ from threefold.protect.reports.lost_commits import Loss, LossState
 from threefold.protect.reports.survival import Survival
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints
-from threefold.recover.estimate.outlook import NO_FILES, Outlook, StoredFiles
+from threefold.recover.estimate.outlook import NO_FILES, RecoveryOutlook, ReportedFiles
 
 if TYPE_CHECKING:  # loaded only with [source]
     from threefold.features.managed_database.assessment import CopyCondition
@@ -85,7 +85,7 @@ class ProtectionStatus:
     left_out: tuple[LeftOut, ...] = ()
     stored_sets: tuple[str, ...] | None = None
     files_notes: tuple[str, ...] = ()
-    stored_files: StoredFiles = NO_FILES
+    stored_files: ReportedFiles = NO_FILES
     standing: StandingSeen = field(default_factory=StandingSeen)
     accepted: tuple[Finding, ...] = ()
     notes: tuple[Finding, ...] = ()
@@ -124,4 +124,4 @@ class SystemStatus:
     protection: ProtectionStatus
     points: RecoveryPoints | ThreefoldError
     watcher: Watcher
-    outlook: Outlook | None = None
+    outlook: RecoveryOutlook | None = None

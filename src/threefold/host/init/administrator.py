@@ -28,7 +28,7 @@ from psycopg.rows import dict_row
 from threefold.host.init import primary_steps
 from threefold.host.init.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
 from threefold.host.init.primary_steps import (
-    Commits,
+    CommitSettings,
     Rights,
     release_refusal,
     released_names,
@@ -476,7 +476,7 @@ async def _rights(connection: _Connection, primary: ExistingPrimary) -> Rights:
     return replace(rights, reads_rules=True) if connection.info.dbname == maintenance.TEMPLATE else rights
 
 
-async def _commits(connection: _Connection) -> Commits:
+async def _commits(connection: _Connection) -> CommitSettings:
     return commits_of((await _rows(connection, COMMITS))[0])
 
 

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from threefold.host.init.create import Ports, building, write_secret
 from threefold.host.init.for_database.folder import HEAD, KEYS, create_stores, store_tables
-from threefold.host.init.for_database.stores import Bucket, Disk
+from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice
 from threefold.host.init.unattended import Unattended
 from threefold.kernel import local_files
 from threefold.settings.home import CRM_USER, REPLICATION_USER, SUPERUSER
@@ -32,7 +32,7 @@ class DeskChoices:
     url: str
     desk: Tables
     mail: Tables
-    stores: Sequence[Bucket | Disk]
+    stores: Sequence[RemoteStoreChoice | DiskStoreChoice]
     ports: Ports
     unattended: Unattended
     smtp_password: str | None = field(repr=False)

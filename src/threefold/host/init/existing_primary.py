@@ -17,7 +17,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from threefold.health.requirements.nodes import manager_in
 from threefold.host.init import primary_steps
-from threefold.host.init.primary_steps import Commits, Rights
+from threefold.host.init.primary_steps import CommitSettings, Rights
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.installation import in_image
@@ -59,7 +59,7 @@ SELECT current_setting('synchronous_standby_names') AS names,
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class RoleAccess:
     """Whether the role can work. ``rights``: None if it cannot log in. ``lines``: those that pg_hba.conf lacks.
 
     ``manager``: None also if the role cannot log in. ``misplaced_grants``: see postgres/rule_grants.py.
@@ -80,7 +80,7 @@ class Access:
         return self.sufficient and self.rights is not None and self.rights.reads_rules and not self.misplaced_grants
 
 
-def commits_of(row: dict[str, Any]) -> Commits:
+def commits_of(row: dict[str, Any]) -> CommitSettings:
     """Convert the row of the query `COMMITS` into what the primary's commits wait for.
 
     Raises Unavailable for a standby: its settings say nothing about the primary's commits.
@@ -90,7 +90,7 @@ def commits_of(row: dict[str, Any]) -> Commits:
             "the server is a standby, not the primary",
             hint='after a fail-over, name the primary: --admin "host=HOST port=PORT user=postgres"',
         )
-    return Commits(row["names"], row["level"], frozenset(row["confirming"]), row["some_apply"])
+    return CommitSettings(row["names"], row["level"], frozenset(row["confirming"]), row["some_apply"])
 
 
 class ExistingPrimary:
@@ -112,7 +112,7 @@ class ExistingPrimary:
     def port(self) -> str:
         return self.parameters.get("port", "").partition(",")[0] or "5432"
 
-    async def commits(self) -> Commits:
+    async def commits(self) -> CommitSettings:
         """Ask the primary which standbys its commits wait for, and which confirm. Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
             return commits_of((await sql.rows(COMMITS))[0])
@@ -130,7 +130,7 @@ class ExistingPrimary:
         with suppress(ThreefoldError):
             async with await ReplicationLink.connect(self.dsn, application_name=_NAME) as link:
                 if await link.show("in_hot_standby") == "off":
-                    return bool(Commits(await link.show("synchronous_standby_names"), None, frozenset()).awaited)
+                    return bool(CommitSettings(await link.show("synchronous_standby_names"), None, frozenset()).awaited)
         return False
 
     async def admits(self, database: str) -> bool:
@@ -158,7 +158,9 @@ class ExistingPrimary:
                 return room.limit(shutil.disk_usage(Path(room.folder, "pg_wal")).free)
         return ""
 
-    async def until_confirming(self, standbys: Collection[str], clock: Clock, note: Callable[[str], None]) -> Commits:
+    async def until_confirming(
+        self, standbys: Collection[str], clock: Clock, note: Callable[[str], None]
+    ) -> CommitSettings:
         """Wait until all these standbys confirm, however long the first copy of the files takes."""
         next_note = clock.monotonic() + _FIRST_NOTE_S
         while True:
@@ -174,7 +176,7 @@ class ExistingPrimary:
                 next_note = clock.monotonic() + _NOTE_INTERVAL_S
             await clock.sleep(_POLL_S)
 
-    async def access(self, *, password_is_right: bool = False) -> Access:
+    async def access(self, *, password_is_right: bool = False) -> RoleAccess:
         """Try both kinds of connection, for which pg_hba.conf has separate lines. Raises Unavailable.
 
         ``password_is_right``: every refusal then calls for a line, also that of a rule that wants a certificate.
@@ -208,7 +210,7 @@ class ExistingPrimary:
             address = _own_network(address) or address
         tls = self.parameters.get("sslmode", "").startswith(("require", "verify"))
         lines = tuple(access_line(database, self.role, address, tls=tls) for database in refused if address)
-        return Access(rights, lines, next(iter(errors.values()), None), manager, misplaced)
+        return RoleAccess(rights, lines, next(iter(errors.values()), None), manager, misplaced)
 
     def _own_address(self) -> str:
         """The address from which this machine reaches the primary; empty if it is unknown. Sends nothing."""

@@ -48,7 +48,7 @@ class Rights:
 
 
 @dataclass(frozen=True, slots=True)
-class Commits:
+class CommitSettings:
     """What commits wait for, and the standbys that confirm now. ``level``: synchronous_commit, if it is known.
 
     ``some_apply``: a role or a database sets synchronous_commit to remote_apply.
@@ -82,7 +82,7 @@ def role_statements(role: str, database: str, rights: Rights) -> list[str]:
 
 
 def wait_settings(
-    commits: Commits, agents: Sequence[str], *, sync: bool, manager: Manager | None = None
+    commits: CommitSettings, agents: Sequence[str], *, sync: bool, manager: Manager | None = None
 ) -> dict[str, str]:
     """The settings to change, so that commits wait for the DRaaS server and the agents. Raises Refused."""
     if manager is not None:
@@ -101,7 +101,9 @@ def wait_settings(
     return changes | _level_setting(commits, others, sync=sync)
 
 
-def _cluster_settings(commits: Commits, agents: Sequence[str], manager: Manager, *, sync: bool) -> dict[str, str]:
+def _cluster_settings(
+    commits: CommitSettings, agents: Sequence[str], manager: Manager, *, sync: bool
+) -> dict[str, str]:
     """A choice among members is no obstacle here: the manager's advice replaces it."""
     wanted = standby_names(manager, agents, current=commits.names)
     changes = {}
@@ -112,7 +114,7 @@ def _cluster_settings(commits: Commits, agents: Sequence[str], manager: Manager,
     return changes | _level_setting(commits, others, sync=sync)
 
 
-def _level_setting(commits: Commits, others: Sequence[str], *, sync: bool) -> dict[str, str]:
+def _level_setting(commits: CommitSettings, others: Sequence[str], *, sync: bool) -> dict[str, str]:
     """synchronous_commit also applies to the ``others``, so it is never lowered for them. Raises Refused."""
     level = commits.level and canonical(commits.level)
     if commits.some_apply or (others and level == "remote_apply"):

@@ -28,7 +28,7 @@ from threefold.host.init.after_attack import replace_key_command
 from threefold.host.init.create import STORES, building, write_secret
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.for_database.folder import HEAD, KEYS, create_stores, store_tables
-from threefold.host.init.for_database.stores import Bucket, Disk, placed, store_of, stores_of
+from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice, placed, store_of, stores_of
 from threefold.host.init.from_stores import successor
 from threefold.host.init.from_stores.missing_secrets import is_asked_for
 from threefold.host.init.from_stores.review import leaves_of, review
@@ -61,7 +61,7 @@ _OFF_LINES: Final = f"# A line that begins with {OFF}is not in use. `threefold u
 
 def successor_stores(
     old: Settings, given: Sequence[str], renewed: Collection[str], home: Path, today: date, dialogue: Dialogue
-) -> list[Bucket | Disk]:
+) -> list[RemoteStoreChoice | DiskStoreChoice]:
     """Return the three new stores. ``renewed`` names the old ones whose keys are new already. Raises BadInput."""
     named = {match[1]: text for text in given if (match := _NAME_IN_QUERY.search(text))}
     if given and not named:
@@ -72,7 +72,7 @@ def successor_stores(
     if len(named) < len(given) or not named.keys() <= {store.name for store in members}:
         raise BadInput(f"each --store needs another of the names {together([store.name for store in members])}")
 
-    chosen: list[Bucket | Disk] = []
+    chosen: list[RemoteStoreChoice | DiskStoreChoice] = []
     for name, store in zip(STORES, members, strict=True):
         if store.name in named:
             text = _NAME_IN_QUERY.sub("", named[store.name]).rstrip("?&")
@@ -92,7 +92,7 @@ def members_of(old: Settings) -> list[Store]:
     return [store for store in old.store if store.name not in replaced]
 
 
-def _with_login(old: Settings, store: Store, home: Path, dialogue: Dialogue, *, keeps_key: bool) -> Bucket:
+def _with_login(old: Settings, store: Store, home: Path, dialogue: Dialogue, *, keeps_key: bool) -> RemoteStoreChoice:
     """Give a store of the old settings files of its own: its certificates, and its key or one that is asked for."""
     if keeps_key:
         login, files = _copied_login(old, store, store.name)
@@ -103,13 +103,13 @@ def _with_login(old: Settings, store: Store, home: Path, dialogue: Dialogue, *, 
         except BadInput as error:
             error.hint = ". ".join(filter(None, (error.hint, _IF_NEW.format(folder=old.folder))))
             raise
-        assert isinstance(asked, Bucket)  # noqa: S101 - its address is a URL
+        assert isinstance(asked, RemoteStoreChoice)  # noqa: S101 - its address is a URL
         login, files = asked.store.references, asked.secrets
     table = store.model_dump(exclude={*SECRET_FILES, "replaces"}) | login
     if store.ca_file:
         files[f"{store.name}.pem"] = text_file.read_text(old.path(store.ca_file))
         table["ca_file"] = local_files.secret_file(f"{store.name}.pem")
-    return Bucket(Store.model_validate(table), files)
+    return RemoteStoreChoice(Store.model_validate(table), files)
 
 
 def _copied_login(settings: Settings, store: Store, name: str) -> tuple[dict[str, str], dict[str, str]]:
@@ -228,7 +228,12 @@ def require_recovered(old: Settings, *, names_server: bool) -> None:
 
 @contextmanager
 def creating_successor(
-    folder: Path, old: Settings, dsn: str, stores: Sequence[Bucket | Disk], ports: Sequence[int], passphrase: str
+    folder: Path,
+    old: Settings,
+    dsn: str,
+    stores: Sequence[RemoteStoreChoice | DiskStoreChoice],
+    ports: Sequence[int],
+    passphrase: str,
 ) -> Iterator[Settings]:
     """Create the folder and its stores' folders, or none of them. The block gets its settings. Raises BadInput."""
     text = text_file.read_text(old.folder / local_files.SETTINGS)

@@ -24,7 +24,7 @@ from threefold.kernel.report import Report
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.recover.estimate.log_bound import (
-    Attempt,
+    SnapshotAttempt,
     after_long_logs,
     all_attempts,
     allowed_log_bytes,
@@ -76,7 +76,7 @@ class LogBound:
         self._turn = turn
         self._clock = clock
         self._report = report
-        self._own: list[Attempt] = []
+        self._own: list[SnapshotAttempt] = []
         self._next: _NextLook | None = None
 
     async def run(self) -> None:
@@ -137,7 +137,7 @@ class LogBound:
     async def _take(self) -> None:
         began = self._clock.now()
         reason = await self._access.take()
-        self._own = [*recent(self._own, began), Attempt(began, self._clock.now())]
+        self._own = [*recent(self._own, began), SnapshotAttempt(began, self._clock.now())]
         if reason:
             event = "the snapshot for max_replay failed: a recovery takes longer"
             self._report(event, level="warning", reason=reason, hint="threefold snapshot")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.recover.attack.attack_traces import ADDITIONS, Evidence, Traces, find_traces, first_arrivals
+from threefold.recover.attack.attack_traces import ADDITIONS, AttackEvidence, Traces, find_traces, first_arrivals
 from threefold.recover.attack.unhide.rules import contents
 from threefold.recover.attack.unhide.signs import LAST_RUN, POSITION_BYTES, position_after, systems_in
 from threefold.recover.before.find_systems import NAME
@@ -38,7 +38,7 @@ _THIRD_ANSWER_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Search:
+class TraceSearch:
     """The ``traces``, if there are any. The ``failed`` stores keep, but could not be searched."""
 
     traces: Traces | None
@@ -73,17 +73,17 @@ class _Source:
                     break
         return found
 
-    async def first_facts(self) -> Evidence:
+    async def first_facts(self) -> AttackEvidence:
         """Return the evidence without histories. Raises NoVersions if the store does not keep."""
         versions = self.versions
         if not isinstance(versions, BucketVersions):
             status = await versions.status()
-            return Evidence(versions.name, (), refusals=status.refusals, complete_since=status.complete_since)
+            return AttackEvidence(versions.name, (), refusals=status.refusals, complete_since=status.complete_since)
         since = await versions.complete_since(with_disabled=True)
         settled = max((each.at for each in await versions.history(LAST_RUN)), default=None)
-        return Evidence(versions.name, (), settled=settled, complete_since=since)
+        return AttackEvidence(versions.name, (), settled=settled, complete_since=since)
 
-    async def with_histories(self, evidence: Evidence) -> Evidence:
+    async def with_histories(self, evidence: AttackEvidence) -> AttackEvidence:
         """Add all histories but those of the log's entries."""
         listings = await asyncio.gather(*map(self.histories, (*_FOLDERS, "wal/")), return_exceptions=True)
         histories = []
@@ -97,7 +97,7 @@ class _Source:
         histories += [each for each in of_prunes if is_intent(each[0].key)]
         return replace(evidence, histories=histories)
 
-    async def with_entries(self, evidence: Evidence, since: datetime, until: datetime) -> Evidence:
+    async def with_entries(self, evidence: AttackEvidence, since: datetime, until: datetime) -> AttackEvidence:
         """Add the log's entries of a period. A bucket would have to list all of its epoch, and adds none."""
         if isinstance(self.versions, BucketVersions):
             return evidence
@@ -124,7 +124,7 @@ def _newest(histories: Iterable[History], folder: str) -> Version | None:
     return max(firsts, key=lambda each: each.key, default=None)
 
 
-async def search_for_traces(configs: Sequence[StoreConfig]) -> Search:
+async def search_for_traces(configs: Sequence[StoreConfig]) -> TraceSearch:
     """Look for the traces of an attack in the stores that keep and answer in time."""
     sources: dict[str, _Source] = {}
     for config in configs:
@@ -142,7 +142,7 @@ async def search_for_traces(configs: Sequence[StoreConfig]) -> Search:
         if vague and (latest := vague.latest):
             exact = await _answers(sources[each.store].with_entries(each, vague.at, latest) for each in found)
             traces = find_traces(exact) if len(exact) == len(found) else traces
-        return Search(
+        return TraceSearch(
             traces,
             failed=[each.store for each in keeping if each.store not in entries],
             complete_since={each.store: each.complete_since for each in keeping if each.complete_since},

@@ -147,7 +147,7 @@ _MIN_AGE: Final = timedelta(days=1)  # a younger system has no usual amount of c
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class AttackEvidence:
     """What one store has kept. ``refusals`` are the times and counts of changes that its server has refused.
 
     ``histories`` has the log's entries only after the newest segment, and of prune's objects only the delete intents.
@@ -192,7 +192,7 @@ class Traces:
         return {store for each in self.found if each.sign in _DAMAGE for store in each.stores}
 
 
-def find_traces(evidence: Sequence[Evidence]) -> Traces | None:
+def find_traces(evidence: Sequence[AttackEvidence]) -> Traces | None:
     """Return the traces in these stores, or None if nothing points to an attack."""
     arrivals = first_arrivals(evidence)
     if not arrivals:
@@ -219,7 +219,7 @@ def find_traces(evidence: Sequence[Evidence]) -> Traces | None:
     return Traces(tuple(found), proposed)
 
 
-def first_arrivals(evidence: Sequence[Evidence]) -> list[Version]:
+def first_arrivals(evidence: Sequence[AttackEvidence]) -> list[Version]:
     """Return the first copy of each object, sorted by time. A store that is filled gets old objects late."""
     versions = [version for each in evidence for history in each.histories for version in contents(history)[:1]]
     first: dict[str, Version] = {}
@@ -228,7 +228,7 @@ def first_arrivals(evidence: Sequence[Evidence]) -> list[Version]:
     return list(first.values())
 
 
-def _damage(evidence: Sequence[Evidence]) -> Iterator[Trace]:
+def _damage(evidence: Sequence[AttackEvidence]) -> Iterator[Trace]:
     """Yield one trace for the removals and one for the replacements, if there are any."""
     prunes = _prune_periods(evidence)
     removed: list[tuple[str, Version]] = []
@@ -255,7 +255,7 @@ def _damage(evidence: Sequence[Evidence]) -> Iterator[Trace]:
             yield Trace(min(each.at for _, each in found), sign, stores, len({each.key for _, each in found}))
 
 
-def _refusals(evidence: Sequence[Evidence], founded: datetime) -> Iterator[Trace]:
+def _refusals(evidence: Sequence[AttackEvidence], founded: datetime) -> Iterator[Trace]:
     """Yield the refusals since the system was ``founded``, as far back as their store can be read.
 
     A server counts the refusals of all its folders, and so also those of the attack that this system has followed.
@@ -265,7 +265,7 @@ def _refusals(evidence: Sequence[Evidence], founded: datetime) -> Iterator[Trace
         yield from (Trace(at, Sign.REFUSED, (store.store,), count) for at, count in store.refusals if at > since)
 
 
-def _prune_periods(evidence: Sequence[Evidence]) -> list[tuple[datetime, datetime]]:
+def _prune_periods(evidence: Sequence[AttackEvidence]) -> list[tuple[datetime, datetime]]:
     """Return the periods in which a delete intent existed on any store."""
     periods = []
     for store in evidence:
@@ -278,7 +278,7 @@ def _prune_periods(evidence: Sequence[Evidence]) -> list[tuple[datetime, datetim
 
 
 def _unexplained_changes(
-    store: Evidence, prunes: Iterable[tuple[datetime, datetime]]
+    store: AttackEvidence, prunes: Iterable[tuple[datetime, datetime]]
 ) -> Iterator[tuple[History, Version]]:
     """Yield each needed object that was deleted or overwritten outside a prune, with its first change."""
     last_of_kind = {key for kind in _NEVER_ALL_DELETED for key in _last_removed(store, kind)}
@@ -304,7 +304,7 @@ def _is_pruned(history: History, prunes: Iterable[tuple[datetime, datetime]]) ->
     return any(began <= history[1].at <= ended for began, ended in prunes)
 
 
-def _last_removed(store: Evidence, kind: str) -> list[str]:
+def _last_removed(store: AttackEvidence, kind: str) -> list[str]:
     """Return the keys whose deletion has left the store without an object of this kind, if it has none.
 
     An earlier deletion can be Threefold's own, and would move the proposed time back by days.
@@ -316,7 +316,7 @@ def _last_removed(store: Evidence, kind: str) -> list[str]:
     return [each.key for each in latest if each.at >= emptied - _CLOCK_TOLERANCE]
 
 
-def _mass_changes(evidence: Sequence[Evidence], arrivals: Sequence[Version], set_up: datetime) -> Iterator[Trace]:
+def _mass_changes(evidence: Sequence[AttackEvidence], arrivals: Sequence[Version], set_up: datetime) -> Iterator[Trace]:
     """Yield the bursts of the files and of the database's log."""
     stores = tuple(each.store for each in evidence)
     later = [each for each in arrivals if each.at > set_up]
@@ -346,10 +346,10 @@ def _mass_changes(evidence: Sequence[Evidence], arrivals: Sequence[Version], set
         yield Trace(previous + timedelta(milliseconds=1), Sign.DATABASE_CHANGED, stores, log.size, latest=first.at)
 
 
-def _is_large(burst: Burst, evidence: Sequence[Evidence], prefix: str) -> bool:
+def _is_large(burst: Burst, evidence: Sequence[AttackEvidence], prefix: str) -> bool:
     """Decide whether a burst is a good part of what was stored below ``prefix``. A first upload changes nothing."""
 
-    def stored_in(store: Evidence) -> int:
+    def stored_in(store: AttackEvidence) -> int:
         histories = (each for each in store.histories if each[0].key.startswith(prefix))
         present = (version_as_of(each, burst.began, margin=timedelta()) for each in histories)
         return sum(each.size for each in present if each)

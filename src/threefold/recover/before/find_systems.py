@@ -30,7 +30,7 @@ _AFTER_ALL: Final = "/~"  # sorts after every key of a system
 
 
 @dataclass(slots=True)
-class Search:
+class SystemSearch:
     """The systems that a search has found in one store.
 
     ``paths`` are relative to the store's url. ``trouble`` says why there may be more.
@@ -45,9 +45,9 @@ class Search:
         return [path for path in self.paths if NAME.fullmatch(path)]
 
 
-async def search_store(config: StoreConfig) -> Search:
+async def search_store(config: StoreConfig) -> SystemSearch:
     """Look for the present systems at any depth below the url. Raises BadInput for an invalid address."""
-    found = Search()
+    found = SystemSearch()
     config = replace(config, as_of=None)
     store = open_store(config)
     try:

@@ -37,7 +37,7 @@ class Written:
 
 
 @dataclass(frozen=True, slots=True)
-class Activity:
+class LogActivity:
     """How much WAL the database wrote over time, and its restore points.
 
     ``measured`` comes from the log, and ``averages`` from the intervals between the snapshots before that. Both are
@@ -68,7 +68,7 @@ class ActivityReader:
 
     _known: dict[tuple[int, int, int, int], _Piece] = field(default_factory=dict)
 
-    async def read(self, log: OpenLog, snapshots: Sequence[Summary], since: datetime) -> Activity:
+    async def read(self, log: OpenLog, snapshots: Sequence[Summary], since: datetime) -> LogActivity:
         """Read the recent WAL, back to ``since`` or a size limit, for its write activity and restore points.
 
         ``snapshots`` are the usable ones of ``log``, oldest first. Raises Damaged, NotFound or Unavailable.
@@ -91,8 +91,8 @@ class ActivityReader:
         points = [point for each in pieces for point in each.restore_points if point.end >= snapshots[0].stop]
         whole = not keys or keys[-len(pieces)][2] == first
         if whole:
-            return Activity(measured, (), points)
-        return Activity(measured, list(_averages(snapshots, began)), points, began)
+            return LogActivity(measured, (), points)
+        return LogActivity(measured, list(_averages(snapshots, began)), points, began)
 
 
 def _examine(data: bytes, start: int, segment_size: int) -> _Piece:

@@ -190,7 +190,7 @@ def _earlier_parts(extent: Extent) -> list[dict[str, Any]]:
 
 
 @dataclass(frozen=True, slots=True)
-class Period:
+class RecoveryPeriod:
     """A span of time, and whether the database can be recovered to the moments in it.
 
     ``reason`` says why it is not recoverable. ``points`` are those of the part of the log that serves it.
@@ -204,35 +204,35 @@ class Period:
     is_single: bool = False
 
 
-def periods_of(parts: Sequence[RecoveryPoints]) -> list[Period]:
+def periods_of(parts: Sequence[RecoveryPoints]) -> list[RecoveryPeriod]:
     """The periods from `BEGINNING` to `END`, in order. ``parts``: oldest first; the last is the newest part."""
-    periods: list[Period] = []
+    periods: list[RecoveryPeriod] = []
     reason = "it is before the oldest snapshot; earlier ones were pruned, or never taken"
     for points in parts:
         ended, cause = _end_of(points, parts[-1])
         for period in _periods_of_part(points, ended):
             reached = periods[-1].until if periods else BEGINNING
             if period.until >= (since := max(period.since, reached)):
-                periods += [Period(reached, since, "gap", reason)] if since > reached else []
+                periods += [RecoveryPeriod(reached, since, "gap", reason)] if since > reached else []
                 periods.append(replace(period, since=since))
                 reason = _reason_after(period, cause)
     if not periods:
         reason = "the stores have no snapshot yet" if parts[-1].extent else "the stores have no log yet"
-    return [*periods, Period(periods[-1].until if periods else BEGINNING, END, "gap", reason)]
+    return [*periods, RecoveryPeriod(periods[-1].until if periods else BEGINNING, END, "gap", reason)]
 
 
-def period_at(periods: Sequence[Period], at: datetime) -> Period:
+def period_at(periods: Sequence[RecoveryPeriod], at: datetime) -> RecoveryPeriod:
     """The period of a moment. Both ends of a recoverable period belong to it."""
     found = [each for each in periods if each.since <= at <= each.until]
     return next((each for each in reversed(found) if each.state == "recoverable"), found[-1])
 
 
-def nearest_recoverable(periods: Sequence[Period], at: datetime) -> datetime | None:
+def nearest_recoverable(periods: Sequence[RecoveryPeriod], at: datetime) -> datetime | None:
     nearest = (min(max(at, each.since), each.until) for each in periods if each.state == "recoverable")
     return min(nearest, key=lambda each: abs(each - at), default=None)
 
 
-def neighbours(periods: Sequence[Period], at: datetime) -> list[datetime]:
+def neighbours(periods: Sequence[RecoveryPeriod], at: datetime) -> list[datetime]:
     """Return the last recoverable moment before ``at`` and the first after it, as far as they exist."""
     recoverable = [each for each in periods if each.state == "recoverable"]
     before = [each.until for each in recoverable if each.until < at]
@@ -240,26 +240,26 @@ def neighbours(periods: Sequence[Period], at: datetime) -> list[datetime]:
     return [*before[-1:], *after[:1]]
 
 
-def _reason_after(period: Period, end_of_part: str) -> str:
+def _reason_after(period: RecoveryPeriod, end_of_part: str) -> str:
     """Return the cause of a gap that follows this period."""
     if period.is_single:
         return NOT_KEPT
     return period.reason if period.state == "gap" else end_of_part
 
 
-def _periods_of_part(points: RecoveryPoints, ended: datetime) -> Iterator[Period]:
+def _periods_of_part(points: RecoveryPoints, ended: datetime) -> Iterator[RecoveryPeriod]:
     usable, part = points.usable, points.extent.part if points.extent else None
     for single in points.singles:
-        yield Period(single.stopped, single.stopped, "recoverable", points=points, is_single=True)
+        yield RecoveryPeriod(single.stopped, single.stopped, "recoverable", points=points, is_single=True)
     own = [each for each in points.catalogue.summaries if each.part == part and not each.is_single]
     first = min(own, key=lambda each: each.stopped, default=None)
     if first and (why := points.unusable(first)):
         until = min(usable[0].stopped, ended) if usable else first.stopped
-        yield Period(first.stopped, until, "gap", f"the snapshot before it is not usable: {why}")
+        yield RecoveryPeriod(first.stopped, until, "gap", f"the snapshot before it is not usable: {why}")
     if usable and points.until:
-        yield Period(usable[0].stopped, min(points.until, ended), "recoverable", points=points)
+        yield RecoveryPeriod(usable[0].stopped, min(points.until, ended), "recoverable", points=points)
     elif usable:
-        yield Period(usable[0].stopped, ended, "unknown", "the end of the log cannot be read", points)
+        yield RecoveryPeriod(usable[0].stopped, ended, "unknown", "the end of the log cannot be read", points)
 
 
 def _end_of(points: RecoveryPoints, newest: RecoveryPoints) -> tuple[datetime, str]:

@@ -28,7 +28,7 @@ from threefold.postgres.server.unlogged_sequences import REPAIR_COMMAND
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.recover.conf_files.settings_files import conf_lines
 from threefold.recover.eject.file_sets import DELETED_FILES, FILES, ExportedSet
-from threefold.recover.machine.needs import Need
+from threefold.recover.machine.needs import MachineNeed
 from threefold.recover.wal.uncommitted import first_records, statement
 from threefold.recover.wal.wal_scan import between, created_tablespaces
 from threefold.storage.vault.manifest import Summary
@@ -193,7 +193,7 @@ class EjectedData:
     found: Sequence[WholeRecord] = ()
     limits: Mapping[str, str] = field(default_factory=dict)
     files: Sequence[ExportedSet] = ()
-    needs: Sequence[Need] = ()
+    needs: Sequence[MachineNeed] = ()
 
 
 def sibling_folder(base: Path, kind: str) -> Path:

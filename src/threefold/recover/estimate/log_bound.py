@@ -32,7 +32,7 @@ _PAUSE_PER_DURATION: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class SnapshotAttempt:
     """The period of a snapshot, or of a failed attempt to take one."""
 
     began: datetime
@@ -50,23 +50,23 @@ def after_long_logs(snapshots: Sequence[Summary], allowed_bytes: int) -> list[Su
     return [later for before, later in pairwise(snapshots) if later.stop - segment_begin(before) > allowed_bytes]
 
 
-def all_attempts(own: Sequence[Attempt], snapshots: Iterable[Summary], now: datetime) -> list[Attempt]:
+def all_attempts(own: Sequence[SnapshotAttempt], snapshots: Iterable[Summary], now: datetime) -> list[SnapshotAttempt]:
     """Join this process's attempts with the snapshots that other processes took.
 
     A snapshot's start is by the clock of its process, and its end by the primary's. An attempt that seems to end over a
     day from now had a wrong clock, and is left out.
     """
     others = (each for each in snapshots if not any(one.began <= each.started <= one.ended for one in own))
-    periods = (Attempt(each.started, max(each.started, each.stopped)) for each in others)
+    periods = (SnapshotAttempt(each.started, max(each.started, each.stopped)) for each in others)
     return [each for each in (*own, *periods) if each.ended < now + _COUNTED]
 
 
-def recent(attempts: Iterable[Attempt], now: datetime) -> list[Attempt]:
+def recent(attempts: Iterable[SnapshotAttempt], now: datetime) -> list[SnapshotAttempt]:
     """Select the attempts that count for the pause."""
     return [each for each in attempts if each.ended > now - _COUNTED]
 
 
-def pause_end(attempts: Iterable[Attempt], max_replay_s: float, now: datetime) -> datetime:
+def pause_end(attempts: Iterable[SnapshotAttempt], max_replay_s: float, now: datetime) -> datetime:
     """Compute the earliest time for the next snapshot."""
     counted = recent(attempts, now)
     if not counted:

@@ -17,7 +17,7 @@ from threefold.storage.vault.manifest import Summary
 
 
 @dataclass(frozen=True, slots=True)
-class StoredFiles:
+class ReportedFiles:
     """The files of all sets, as their agents last reported them. ``unknown``: the sets without such a report."""
 
     count: int = 0
@@ -25,11 +25,11 @@ class StoredFiles:
     unknown: tuple[str, ...] = ()
 
 
-NO_FILES: Final = StoredFiles()
+NO_FILES: Final = ReportedFiles()
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class RecoveryOutlook:
     """A recovery of the newest state that would begin now. The time leaves out the ``unknown_sets`` of files.
 
     ``max_replay_seconds``: [snapshot] max_replay; None if it is off. ``log_too_long``: the log exceeds that limit.
@@ -44,8 +44,8 @@ class Outlook:
 
 
 def outlook_of(
-    usable: Sequence[Summary], log_end: Lsn, files: StoredFiles, rates: Rates, max_replay_s: float | None = None
-) -> Outlook | None:
+    usable: Sequence[Summary], log_end: Lsn, files: ReportedFiles, rates: Rates, max_replay_s: float | None = None
+) -> RecoveryOutlook | None:
     """Estimate a recovery from the ``usable`` snapshots, which are oldest first. None if there is no snapshot."""
     if not usable:
         return None
@@ -53,7 +53,7 @@ def outlook_of(
     sizes = Sizes(snapshot.size, max(log_end - segment_begin(snapshot), 0), files.count, files.size_bytes)
     newest_log = log_end - segment_begin(usable[-1])  # the leader counts from there: no snapshot repairs damaged pages
     too_long = max_replay_s is not None and newest_log > allowed_log_bytes(max_replay_s, rates, snapshot)
-    return Outlook(estimate(sizes, rates), sizes, rates, files.unknown, max_replay_s, too_long)
+    return RecoveryOutlook(estimate(sizes, rates), sizes, rates, files.unknown, max_replay_s, too_long)
 
 
 def snapshots_of(leader: LeaderStatus, summaries: Iterable[Summary]) -> list[Summary]:
@@ -64,12 +64,12 @@ def snapshots_of(leader: LeaderStatus, summaries: Iterable[Summary]) -> list[Sum
     return sorted(reached, key=lambda each: (each.timeline, each.stop))
 
 
-def stored_files(sets: Iterable[WantedSet], beacons: Mapping[str, BeaconSeen]) -> StoredFiles:
+def stored_files(sets: Iterable[WantedSet], beacons: Mapping[str, BeaconSeen]) -> ReportedFiles:
     """Add up the files of the sets. The beacon of a lost agent counts too: a recovery is then most likely."""
     reports = {each.name: _last_report(each, beacons) for each in sets}
     known = [each for each in reports.values() if each is not None]
     unknown = tuple(name for name, report in reports.items() if report is None)
-    return StoredFiles(sum(each.files for each in known), sum(each.bytes for each in known), unknown)
+    return ReportedFiles(sum(each.files for each in known), sum(each.bytes for each in known), unknown)
 
 
 def _last_report(wanted: WantedSet, beacons: Mapping[str, BeaconSeen]) -> SetStatus | None:

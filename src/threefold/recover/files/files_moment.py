@@ -8,13 +8,13 @@ from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.production.recovery_marks import recoveries_in
 from threefold.recover.plan.histories import diverged_parts
 from threefold.recover.plan.log import LogExtent
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.wal.stop_point import StopPoint
 from threefold.storage.files.choice import Moment
 
 
-def moment_of(plan: Plan, stop: StopPoint, extent: LogExtent, point_at: datetime | None = None) -> Moment:
+def moment_of(plan: ReplayPlan, stop: StopPoint, extent: LogExtent, point_at: datetime | None = None) -> Moment:
     """Describe the point at which the database was recovered, so that the matching versions of files can be chosen.
 
     ``extent`` is that of the plan's part of the log. ``point_at`` is the time of the restore point, if that is the

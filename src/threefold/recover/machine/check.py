@@ -33,14 +33,14 @@ from threefold.postgres.server.temporary_folder import folder_for_server
 from threefold.protect.snapshot.database_needs import UNKNOWN_ORDER
 from threefold.recover.machine.offer import has_same_libraries, inspect_offer, offers_all
 from threefold.recover.machine.requirements import (
-    Effect,
     Lack,
+    LackEffect,
     database_names,
     has_other_processor,
     lacks,
     other_processor,
 )
-from threefold.recover.machine.sort_changes import Change, change_of
+from threefold.recover.machine.sort_changes import CollationChange, change_of
 from threefold.storage.vault.server_record import Collation, ServerRecord
 
 _OTHER_MACHINE: Final = "add --for-other-machine if the old server's container image or system will run the folder"
@@ -172,14 +172,14 @@ class MachineCheck:
                 self._named.add(text)
                 self.progress.note(text)
         if blocking := [each for each in found if each.effect not in tolerated]:
-            can_go_on = all(each.effect is not Effect.UNUSABLE for each in blocking)
+            can_go_on = all(each.effect is not LackEffect.UNUSABLE for each in blocking)
             raise MachineLacks(blocking, f" ({self.way_out})" if can_go_on and self.way_out else "")
 
-    def _tolerated(self) -> set[Effect]:
+    def _tolerated(self) -> set[LackEffect]:
         """Return the effects of the lacks that are only named."""
         if self.tolerates:
-            return {Effect.WORKS, Effect.MAY_FAIL, Effect.PARTLY_WORKS}
-        return {Effect.WORKS, Effect.MAY_FAIL} if self.is_copy else {Effect.WORKS}
+            return {LackEffect.WORKS, LackEffect.MAY_FAIL, LackEffect.PARTLY_WORKS}
+        return {LackEffect.WORKS, LackEffect.MAY_FAIL} if self.is_copy else {LackEffect.WORKS}
 
     async def lacks(self, record: ServerRecord) -> list[Lack]:
         """List the locales, extensions, libraries and features that the record needs, and this machine lacks.
@@ -204,7 +204,7 @@ class MachineCheck:
         for database in (each for record in self.records for each in record.databases):
             for each in database.collations:
                 if change := self._change(each):
-                    verb = "sorts" if change is Change.SORTING else "changes the case of"
+                    verb = "sorts" if change is CollationChange.SORTING else "changes the case of"
                     if self.has_unknown_order:
                         verb = "may sort"
                     users.setdefault(f"{verb} text by {each.locale} differently", {})[database.name] = None
@@ -237,11 +237,11 @@ class MachineCheck:
         all_read = all(each.extensions is not None for record in self.records for each in record.databases)
         return all_read and self._offers_all and not await self.may_sort_differently()
 
-    def _change(self, recorded: Collation) -> Change:
+    def _change(self, recorded: Collation) -> CollationChange:
         """Return how a recorded collation behaves differently here; one that was not measured counts as unchanged."""
         here = self._here.get(recorded.definition)
         if here is None:
-            return Change.NONE
+            return CollationChange.NONE
         measured = [each for each in self.recorded if each.sorting != UNKNOWN_ORDER]
         return change_of(replace(here, version=recorded.version), measured)
 

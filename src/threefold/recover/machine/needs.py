@@ -50,7 +50,7 @@ ADD_REPOSITORY: Final = (
 _CHARSETS: Final = {"UTF8": "UTF-8", "LATIN1": "ISO-8859-1", "LATIN2": "ISO-8859-2", "LATIN9": "ISO-8859-15"}
 
 
-class Installer(Enum):
+class PackageManager(Enum):
     """The way in which software is installed on a machine, which determines the commands in hints."""
 
     APT = auto()
@@ -68,35 +68,35 @@ def is_contrib(name: str) -> bool:
     return name in _CONTRIB.split()
 
 
-def for_programs(major: int, installer: Installer) -> str:
+def for_programs(major: int, installer: PackageManager) -> str:
     """Return the command that installs the newest release of this major version, with ICU, lz4 and contrib."""
     return {
-        Installer.APT: f"apt-get install -y postgresql-{major}",
-        Installer.DNF: f"dnf install -y postgresql{major}-server postgresql{major}-contrib",
-        Installer.IMAGE: f"build Threefold's image with --build-arg BASE={base_image(major)}",
+        PackageManager.APT: f"apt-get install -y postgresql-{major}",
+        PackageManager.DNF: f"dnf install -y postgresql{major}-server postgresql{major}-contrib",
+        PackageManager.IMAGE: f"build Threefold's image with --build-arg BASE={base_image(major)}",
     }[installer]
 
 
-def for_complete_build(major: int, installer: Installer) -> str:
+def for_complete_build(major: int, installer: PackageManager) -> str:
     """Return the command that replaces an incomplete build, such as the bundled one, by a distribution's.
 
     For a version that Debian lacks, it first adds PostgreSQL's own repository, with the script that Debian ships.
     """
     command = for_programs(major, installer)
-    needs_repository = installer is Installer.APT and major > _NEWEST_IN_DEBIAN
+    needs_repository = installer is PackageManager.APT and major > _NEWEST_IN_DEBIAN
     return f"{ADD_REPOSITORY} && {command}" if needs_repository else command
 
 
-def for_module(name: str, major: int, installer: Installer) -> str:
+def for_module(name: str, major: int, installer: PackageManager) -> str:
     """Return the command that installs an extension or a library.
 
     If its package is unknown, the command searches for the package instead.
     """
     if is_contrib(name):
         return for_programs(major, installer)
-    if installer is Installer.IMAGE:
+    if installer is PackageManager.IMAGE:
         return f"build Threefold's image with --build-arg BASE=IMAGE, an image that adds {name} to {base_image(major)}"
-    if installer is Installer.DNF:
+    if installer is PackageManager.DNF:
         return f"dnf provides {shlex.quote(f'/usr/pgsql-{major}/*/{name}.*')}"
     if language := _LANGUAGE.search(name):
         return f"apt-get install -y postgresql-{language[0]}-{major}"
@@ -106,15 +106,15 @@ def for_module(name: str, major: int, installer: Installer) -> str:
     return f"apt-cache search {shlex.quote(name.removeprefix('pg_'))}"
 
 
-def for_locale(locale: str, encoding: str, installer: Installer) -> str:
+def for_locale(locale: str, encoding: str, installer: PackageManager) -> str:
     """Return the command that installs a locale.
 
     For Debian, it also adds the locale to locale.gen, because the next upgrade would delete it otherwise.
     """
-    if installer is Installer.DNF:
+    if installer is PackageManager.DNF:
         return f"dnf install -y {shlex.quote('glibc-langpack-' + re.split('[_.@]', locale)[0])}"
     full_name = locale_name(locale)
-    if installer is Installer.IMAGE:
+    if installer is PackageManager.IMAGE:
         return f"build Threefold's image with --build-arg {shlex.quote(f'LOCALES={full_name}')}"
     charset = full_name.partition("@")[0].partition(".")[2]
     line = f"{full_name} {charset or _CHARSETS.get(encoding, 'UTF-8')}"
@@ -139,7 +139,7 @@ def base_image(major: int) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
+class MachineNeed:
     """Something that a recovery machine must have, such as a locale or an extension.
 
     ``command`` installs it on Debian and Ubuntu, and is "" if no such command is known.
@@ -149,9 +149,9 @@ class Need:
     command: str = ""
 
 
-def machine_needs(record: ServerRecord, major: int) -> list[Need]:
+def machine_needs(record: ServerRecord, major: int) -> list[MachineNeed]:
     """List what a machine needs for the server of this record: the programs, locales, extensions and libraries."""
-    apt = Installer.APT
+    apt = PackageManager.APT
     release = f"{record.installation.version} or a later {major}.x" if record.installation else str(major)
     built_with = record.build or [
         *["ICU"] * any(each.provider == "i" for each in record.collations),
@@ -159,9 +159,9 @@ def machine_needs(record: ServerRecord, major: int) -> list[Need]:
     ]
     programs = f"PostgreSQL {release}" + (f", with {listed(built_with)}" if built_with else "")
     return [
-        Need(programs, for_programs(major, apt)),
+        MachineNeed(programs, for_programs(major, apt)),
         *(
-            Need(f"the locale {name}", for_locale(name, encoding, apt))
+            MachineNeed(f"the locale {name}", for_locale(name, encoding, apt))
             for name, encoding in locales_in_use(record).items()
             if not name.upper().startswith("C.")  # every current C library has C.UTF-8
         ),
@@ -169,9 +169,9 @@ def machine_needs(record: ServerRecord, major: int) -> list[Need]:
     ]
 
 
-def module_needs(record: ServerRecord, major: int) -> list[Need]:
+def module_needs(record: ServerRecord, major: int) -> list[MachineNeed]:
     """List the server's extensions and libraries that do not come with PostgreSQL."""
-    apt = Installer.APT
+    apt = PackageManager.APT
     extensions = sorted(extensions_in_use(record))
     modules = {name: f"the extension {name}" for name in extensions}
     for name in map(module_name, preloaded_libraries(record)):
@@ -179,11 +179,11 @@ def module_needs(record: ServerRecord, major: int) -> list[Need]:
     own_files = sorted({name for each in record.databases for name in each.libraries if name.startswith("/")})
     return [
         *(
-            Need(what, command if (command := for_module(name, major, apt)).startswith("apt-get") else "")
+            MachineNeed(what, command if (command := for_module(name, major, apt)).startswith("apt-get") else "")
             for name, what in modules.items()
             if not is_contrib(name)
         ),
-        *(Need(f"the library {name}, which no store has") for name in own_files),
+        *(MachineNeed(f"the library {name}, which no store has") for name in own_files),
     ]
 
 

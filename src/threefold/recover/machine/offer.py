@@ -19,7 +19,7 @@ from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import Binaries, installed_extensions, library_folder
 from threefold.postgres.build import missing_options
 from threefold.postgres.server.accepted_settings import rejected_settings
-from threefold.recover.machine.needs import Installer, for_complete_build, locales_in_use, preloaded_libraries
+from threefold.recover.machine.needs import PackageManager, for_complete_build, locales_in_use, preloaded_libraries
 from threefold.recover.machine.requirements import Offer
 from threefold.storage.vault.server_record import Installation, ServerRecord
 
@@ -108,11 +108,11 @@ def offers_all(offer: Offer, old: Installation) -> bool:
     return not old.locales
 
 
-def _installer() -> Installer:
+def _installer() -> PackageManager:
     """Find out how software is installed on this machine: with apt, with dnf, or by rebuilding Threefold's image."""
     if in_image():
-        return Installer.IMAGE
-    return Installer.DNF if shutil.which("dnf") and not shutil.which("apt-get") else Installer.APT
+        return PackageManager.IMAGE
+    return PackageManager.DNF if shutil.which("dnf") and not shutil.which("apt-get") else PackageManager.APT
 
 
 def _icu_version(binaries: Binaries, locale: str) -> str:

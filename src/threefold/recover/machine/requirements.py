@@ -15,7 +15,13 @@ from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.output.words import plural
 from threefold.postgres.build import BUILD_OPTIONS
 from threefold.recover.machine import needs
-from threefold.recover.machine.needs import Installer, extensions_in_use, listed, locales_in_use, preloaded_libraries
+from threefold.recover.machine.needs import (
+    PackageManager,
+    extensions_in_use,
+    listed,
+    locales_in_use,
+    preloaded_libraries,
+)
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
 LACKS: Final = "this machine lacks"
@@ -39,10 +45,10 @@ class Offer:
     missing_options: frozenset[str] = frozenset()
     missing_locales: frozenset[str] = frozenset()
     missing_libraries: frozenset[str] = frozenset()
-    installer: Installer = Installer.APT
+    installer: PackageManager = PackageManager.APT
 
 
-class Effect(Enum):
+class LackEffect(Enum):
     """What a lack means for the recovered server."""
 
     WORKS = auto()  # it is only named
@@ -60,7 +66,7 @@ class Lack:
 
     what: str
     command: str
-    effect: Effect
+    effect: LackEffect
     subject: str = ""
 
     def __str__(self) -> str:
@@ -80,7 +86,7 @@ def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
         if name in offer.missing_locales:
             users = [each for each in record.databases if name in locales_in_use(replace(record, databases=(each,)))]
             command = needs.for_locale(name, encoding, offer.installer)
-            yield Lack(f"the locale {name}{_used_by(users)}", command, Effect.UNUSABLE)
+            yield Lack(f"the locale {name}{_used_by(users)}", command, LackEffect.UNUSABLE)
 
 
 def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -88,10 +94,10 @@ def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     programs = needs.for_complete_build(offer.major, offer.installer)
     with_icu = [each for each in record.databases if any(used.provider == "i" for used in each.collations)]
     if with_icu and "ICU" in offer.missing_options:
-        yield Lack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, Effect.UNUSABLE)
+        yield Lack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, LackEffect.UNUSABLE)
     with_lz4 = [each for each in record.databases if each.lz4]
     if with_lz4 and "lz4" in offer.missing_options:
-        yield Lack(f"a PostgreSQL with lz4{_used_by(with_lz4)}", programs, Effect.PARTLY_WORKS)
+        yield Lack(f"a PostgreSQL with lz4{_used_by(with_lz4)}", programs, LackEffect.PARTLY_WORKS)
 
 
 def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -99,7 +105,7 @@ def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     if missing := [name for name in record.build or () if name in offer.missing_options]:
         at_risk = listed([BUILD_OPTIONS[name] for name in missing])
         what = f"a PostgreSQL built with {listed(missing)}, as the primary's was: {at_risk} can fail"
-        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), Effect.MAY_FAIL, "build")
+        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), LackEffect.MAY_FAIL, "build")
 
 
 def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -108,7 +114,7 @@ def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     has_signs = had_icu or record.value("default_toast_compression") == "lz4"
     if record.build is None and has_signs and "lz4" in offer.missing_options:
         what = f"a PostgreSQL built with lz4, as the primary's probably was: {BUILD_OPTIONS['lz4']} can fail"
-        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), Effect.WORKS)
+        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), LackEffect.WORKS)
 
 
 def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -119,7 +125,7 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     an extension that this check does not.
     """
 
-    def lack(kind: str, name: str, users: str, effect: Effect) -> Lack:
+    def lack(kind: str, name: str, users: str, effect: LackEffect) -> Lack:
         """Describe a missing extension or library, with its ``users`` and the command that installs it."""
         command = needs.for_module(needs.module_name(name), offer.major, offer.installer)
         if name.startswith("/"):  # the user's own file, which no package has
@@ -131,15 +137,15 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     for name in sorted(missing):
         users = [each for each in record.databases if name in (each.extensions or ())]
         worked = record.installation is None or name in record.installation.extensions
-        effect = Effect.PARTLY_WORKS if worked and not has_own_path else Effect.WORKS
+        effect = LackEffect.PARTLY_WORKS if worked and not has_own_path else LackEffect.WORKS
         yield lack("extension", name, _used_by(users), effect)
     # A missing extension explains the missing libraries of its database.
     others = [each for each in record.databases if missing.isdisjoint(each.extensions or ())]
     for name in sorted(offer.missing_libraries):
         if users := [each for each in others if name in each.libraries]:
-            yield lack("library", name, _used_by(users), Effect.WORKS)
+            yield lack("library", name, _used_by(users), LackEffect.WORKS)
         elif name in preloaded_libraries(record) and needs.module_name(name) not in missing:
-            yield lack("library", name, ", which the old server preloaded", Effect.WORKS)
+            yield lack("library", name, ", which the old server preloaded", LackEffect.WORKS)
 
 
 def _release(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
@@ -147,7 +153,7 @@ def _release(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     old = record.installation.version if record.installation else ""
     if old and _numbers(offer.version) < _numbers(old):
         what = f"the corrections of the old server's PostgreSQL {old}, because it has the older release {offer.version}"
-        yield Lack(what, needs.for_programs(offer.major, offer.installer), Effect.WORKS)
+        yield Lack(what, needs.for_programs(offer.major, offer.installer), LackEffect.WORKS)
 
 
 def _numbers(version: str) -> tuple[int, ...]:

@@ -13,7 +13,7 @@ from enum import IntEnum
 from threefold.storage.vault.server_record import Collation
 
 
-class Change(IntEnum):
+class CollationChange(IntEnum):
     """How a collation behaves differently on this machine than on the old server."""
 
     NONE = 0
@@ -21,7 +21,7 @@ class Change(IntEnum):
     SORTING = 2
 
 
-def change_of(here: Collation, recorded: Iterable[Collation], *, library_differs: bool = False) -> Change:
+def change_of(here: Collation, recorded: Iterable[Collation], *, library_differs: bool = False) -> CollationChange:
     """Decide whether a collation, as measured ``here``, sorts or changes case differently than on the old server.
 
     ``here.version`` is the version in the recovered catalog. ``library_differs`` says that another collation of the
@@ -30,13 +30,13 @@ def change_of(here: Collation, recorded: Iterable[Collation], *, library_differs
     known = _measured(here, recorded)
     other_version = here.version != here.actual
     if not known:
-        return Change.SORTING if other_version or library_differs else Change.NONE
+        return CollationChange.SORTING if other_version or library_differs else CollationChange.NONE
     rebuilt_since = other_version and all(each.version != here.version for each in known)
     # Outside UTF8, the words behind the digests cover too few letters, so the library's version has to match too.
     too_few_words = here.encoding != "UTF8" and any(each.actual != here.actual for each in known)
     if rebuilt_since or too_few_words or any(each.sorting != here.sorting for each in known):
-        return Change.SORTING
-    return Change.CASING if any(each.casing != here.casing for each in known) else Change.NONE
+        return CollationChange.SORTING
+    return CollationChange.CASING if any(each.casing != here.casing for each in known) else CollationChange.NONE
 
 
 def only_version_differs(here: Collation, recorded: Iterable[Collation]) -> bool:

@@ -104,7 +104,7 @@ def _offer(label: str, snapshot: Summary) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class ReplayPlan:
     """What a recovery does: it restores ``snapshot``, and then replays the WAL [start, end) along ``timeline``.
 
     For a target time, ``end`` is only an upper bound. ``idle`` says that the log is known to be complete up to that
@@ -139,7 +139,9 @@ class Plan:
         return end - self.start + self.snapshot.segment_size
 
 
-def choose(snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, snapshot: str | None = None) -> Plan:
+def choose(
+    snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, snapshot: str | None = None
+) -> ReplayPlan:
     """Choose the snapshot to restore and the range of WAL to replay for a target.
 
     ``snapshot`` is the id of a snapshot that the user has named. Raises BadInput for a target that the stores do not
@@ -173,7 +175,7 @@ def choose(snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, s
             end = chosen.stop
         case Latest() | Time() | RestorePoint():
             end = extent.end
-    return Plan(
+    return ReplayPlan(
         snapshot=chosen,
         target=target,
         timeline=timeline_at(history, end - 1) if isinstance(target, Position | Immediate) else extent.timeline,
@@ -182,7 +184,7 @@ def choose(snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, s
     )
 
 
-def checked_end(plan: Plan, newest: datetime | None, complete_until: datetime) -> Plan:
+def checked_end(plan: ReplayPlan, newest: datetime | None, complete_until: datetime) -> ReplayPlan:
     """Decide whether the log reaches the plan's target time, and return the plan to use.
 
     ``newest`` is the time of the latest commit in the log, and the log has all commits up to ``complete_until``.

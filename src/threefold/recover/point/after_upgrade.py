@@ -10,7 +10,7 @@ from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.notes import Doubt, InResult
 from threefold.postgres.binaries import Binaries
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.point.protected_server import LeaderReport
 from threefold.storage.quorum.upgrade_notice import find_notice
 from threefold.storage.stores.store import ObjectStore
@@ -26,7 +26,7 @@ def last_state_command(snapshot: Summary, end: Lsn) -> str:
 
 
 async def check_not_superseded(
-    stores: Mapping[str, ObjectStore], keyring: Keyring, plan: Plan, note: Callable[[str], None]
+    stores: Mapping[str, ObjectStore], keyring: Keyring, plan: ReplayPlan, note: Callable[[str], None]
 ) -> None:
     """Refuse to recover "the newest state" from a part of the log that a later database system has replaced.
 

@@ -22,7 +22,7 @@ from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timed_records import commit_times, timed
 from threefold.recover.plan.log import OpenLog
-from threefold.recover.plan.replay_plan import Plan, checked_end, choose, usable_snapshots
+from threefold.recover.plan.replay_plan import ReplayPlan, checked_end, choose, usable_snapshots
 from threefold.recover.plan.targets import Position, RestorePoint, Time
 from threefold.recover.point.after_upgrade import last_state_command
 from threefold.recover.point.protected_server import FRESH, LeaderReport
@@ -37,8 +37,8 @@ _MAX_READ_BYTES: Final = 1024 * 1024 * 1024
 
 
 async def check_end(
-    plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
-) -> Plan:
+    plan: ReplayPlan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> ReplayPlan:
     """Check that the log reaches the plan's target time, and return the plan, marked as idle if that is needed.
 
     A plan for another kind of target is returned unchanged. Raises BadInput if the log ends before the time.
@@ -59,7 +59,7 @@ async def check_end(
 
 
 async def last_moment(
-    plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+    plan: ReplayPlan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
 ) -> datetime | None:
     """Return the latest target time that a recovery from this log accepts, also if the leader fails right now.
 
@@ -102,7 +102,7 @@ def needs_later_report(report: LeaderReport, target: datetime) -> bool:
     return report.streaming and report.confirms_early and report.at < target <= report.at + FRESH
 
 
-async def _newest_commit(plan: Plan, log: OpenLog) -> datetime | None:
+async def _newest_commit(plan: ReplayPlan, log: OpenLog) -> datetime | None:
     """Find the time of the last commit in the plan's WAL, as `newest_commit_in` does."""
     return await newest_commit_in(log, plan.start, plan.end, plan.snapshot.segment_size)
 

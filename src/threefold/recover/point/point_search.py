@@ -25,7 +25,7 @@ from threefold.postgres.wal.timed_records import commit_times
 from threefold.protect.production.open_fork import OpenFork
 from threefold.recover.plan.histories import HistoryChoice, WantedHistory, part_for, within_fork
 from threefold.recover.plan.log import LogOpener, OpenLog, open_partial_log
-from threefold.recover.plan.replay_plan import Plan, choose, pinned_snapshot, single_at, with_exact_time
+from threefold.recover.plan.replay_plan import ReplayPlan, choose, pinned_snapshot, single_at, with_exact_time
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Position, RestorePoint, Target, Time
 from threefold.recover.point.after_upgrade import check_not_superseded, last_state_command, stopped_note
 from threefold.recover.point.log_end import check_end, find_restore_point, needs_later_report
@@ -62,13 +62,13 @@ class PointSearch:
     log: OpenLog | None = None
     newest: OpenLog | None = None  # the newest part, whichever has the target
     snapshots: Sequence[Summary] = ()
-    chosen: Plan | None = None
+    chosen: ReplayPlan | None = None
     point_snapshot: Summary | None = None  # of the restore point, whose position can repeat in other parts
     point_at: datetime | None = None  # the time of the restore point
     report: LeaderReport | None = None  # the leader's beacon, if the search has read it
     has_limit: bool = False  # set by doubts.py: max_wait may have let commits return after the log's end
 
-    async def find(self, snapshot: str | None) -> tuple[Plan, OpenLog]:
+    async def find(self, snapshot: str | None) -> tuple[ReplayPlan, OpenLog]:
         """Choose the snapshot and the WAL for the target; return that plan, and the opened part of the log.
 
         ``snapshot`` is the id of a snapshot that the user has named. Raises BadInput, Refused, NotFound, Damaged or
@@ -111,7 +111,7 @@ class PointSearch:
 
     async def _choose(
         self, log: OpenLog, snapshot: str | None, fork: OpenFork | Unavailable | None
-    ) -> tuple[Plan, OpenLog]:
+    ) -> tuple[ReplayPlan, OpenLog]:
         """Choose the history, the part and the snapshot, beginning at the newest part, ``log``.
 
         Raises UndecidedHistories if a person has to choose the history, and Unavailable if that is unknown.
@@ -209,8 +209,8 @@ class PointSearch:
         return report
 
     async def _check_end(
-        self, plan: Plan, log: OpenLog, report: LeaderReport | None, now: datetime, *, newest: bool
-    ) -> Plan:
+        self, plan: ReplayPlan, log: OpenLog, report: LeaderReport | None, now: datetime, *, newest: bool
+    ) -> ReplayPlan:
         """Check that the log reaches a target time, and return the plan as `check_end` has adapted it.
 
         For the latest state, a note says if the DRaaS server had stopped. ``newest`` is true if ``log`` is the part

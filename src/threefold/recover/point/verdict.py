@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from threefold.kernel.output.notes import Doubt, FilesDoubt
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.protected_server import LeaderReport
 from threefold.recover.wal.stop_point import StopPoint
@@ -30,7 +30,13 @@ class Verdict:
 
 
 def verdict_of(
-    plan: Plan, stop: StopPoint, report: LeaderReport | None, notes: Sequence[str], *, has_limit: bool, is_copy: bool
+    plan: ReplayPlan,
+    stop: StopPoint,
+    report: LeaderReport | None,
+    notes: Sequence[str],
+    *,
+    has_limit: bool,
+    is_copy: bool,
 ) -> Verdict:
     """Judge a recovery by the doubts among its ``notes``, and by the leader's last ``report``.
 
@@ -66,7 +72,7 @@ def verdict_of(
     return Verdict(moment, _without_known_loss(report, moment, has_limit=has_limit, is_copy=is_copy))
 
 
-def _begins_after_target(doubt: Doubt, plan: Plan, stop: StopPoint) -> bool:
+def _begins_after_target(doubt: Doubt, plan: ReplayPlan, stop: StopPoint) -> bool:
     """Decide whether a doubt concerns only work after the chosen moment.
 
     Both the position and the time must show it: positions repeat on other timelines, and the commits of an unprotected
@@ -79,7 +85,7 @@ def _begins_after_target(doubt: Doubt, plan: Plan, stop: StopPoint) -> bool:
     return max(stop.end, stop.quiet_until) <= position and moment < began
 
 
-def _reported_reasons(report: LeaderReport, plan: Plan) -> list[str]:
+def _reported_reasons(report: LeaderReport, plan: ReplayPlan) -> list[str]:
     """List the signs of a loss in the leader's last report."""
     if report.follows_source:
         return ["they did not wait for the stores, and the managed database's copy can have lacked earlier ones too"]

@@ -32,10 +32,10 @@ from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import editing_marker
 from threefold.recover.folder.writing import write_durably
 from threefold.recover.plan.log import OpenLog, has_record_after
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Time
 from threefold.recover.wal import wal_scan
-from threefold.recover.wal.restored_wal import Horizon
+from threefold.recover.wal.restored_wal import ReplayHorizon
 from threefold.recover.wal.stop_point import StopPoint, cut, find_stop_point
 
 # PostgreSQL refuses to start while this file exists. It keeps servers away while the settings are written, because the
@@ -67,7 +67,7 @@ class Replay:
 
 
 async def prepare_replay(
-    destination: Destination, plan: Plan, log: OpenLog, found: Sequence[WholeRecord], progress: Progress
+    destination: Destination, plan: ReplayPlan, log: OpenLog, found: Sequence[WholeRecord], progress: Progress
 ) -> Replay:
     """Make a restored folder ready for its replay: end the WAL at the target, and write the control and signal files.
 
@@ -79,7 +79,7 @@ async def prepare_replay(
     return replay
 
 
-async def prepare_early_replay(destination: Destination, plan: Plan) -> Replay:
+async def prepare_early_replay(destination: Destination, plan: ReplayPlan) -> Replay:
     """Make a restored folder ready for a replay that begins before its log is fetched.
 
     No server can start until `unlock`, and `end_at_target` has to follow before the replay ends.
@@ -92,13 +92,13 @@ async def prepare_early_replay(destination: Destination, plan: Plan) -> Replay:
 
 async def end_at_target(
     destination: Destination,
-    plan: Plan,
+    plan: ReplayPlan,
     log: OpenLog,
     found: Sequence[WholeRecord],
     progress: Progress,
     first_limits: Mapping[str, str],
     *,
-    horizon: Horizon | None = None,
+    horizon: ReplayHorizon | None = None,
 ) -> Replay:
     """Truncate the WAL at the target, link the tablespaces that it creates, and return the resulting replay.
 
@@ -144,7 +144,7 @@ def _snapshot_limits(destination: Destination) -> dict[str, str]:
     return dict(zip(LIMITS, map(str, limits_of(destination.withheld_control.read_bytes())), strict=True))
 
 
-def _release_locked(replay: Replay, plan: Plan) -> None:
+def _release_locked(replay: Replay, plan: ReplayPlan) -> None:
     """Adapt the control file to the replay and give it its name, while another file still keeps servers from starting.
 
     That file is recovery.conf, which `unlock` removes. This also writes recovery.signal, and the end of the replay into

@@ -26,8 +26,8 @@ from threefold.postgres.text_indexes import PREPARE, oid_array
 from threefold.protect.snapshot.database_needs import DATABASES, CollationReader, listed_needs, with_contents
 from threefold.recover.machine.check import MachineCheck
 from threefold.recover.machine.needs import with_databases
-from threefold.recover.machine.requirements import Effect
-from threefold.recover.machine.sort_changes import Change, change_of, only_version_differs
+from threefold.recover.machine.requirements import LackEffect
+from threefold.recover.machine.sort_changes import CollationChange, change_of, only_version_differs
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
 
 # One start of PostgreSQL rebuilds a batch, in one transaction that keeps the locks of all its tables.
@@ -48,7 +48,7 @@ Row = Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class RebuildFault:
     """An index that cannot be rebuilt, a partition with misplaced rows, or a database whose locale is missing.
 
     ``kind`` is "index", "partition" or "database". ``examples`` quotes values from the database that show the fault.
@@ -87,7 +87,7 @@ class IndexRebuild:
     shows_values: bool = True
     stays_open: str = ""
     rebuilt: dict[str, list[str]] = field(default_factory=dict)  # the names of the indexes, by database
-    faults: list[Fault] = field(default_factory=list)
+    faults: list[RebuildFault] = field(default_factory=list)
     _single: SingleUser = field(init=False)
 
     async def run(self, server: Server) -> None:
@@ -166,12 +166,12 @@ class IndexRebuild:
         for each in databases:
             may_close = self.machine.tolerates and each.name != self.stays_open
             found = await self.machine.lacks(self._record([each])) if may_close else []
-            if lack := next((lack for lack in found if lack.effect is Effect.UNUSABLE), None):
+            if lack := next((lack for lack in found if lack.effect is LackEffect.UNUSABLE), None):
                 reasons[each.name] = str(lack)
             else:
                 usable.append(each)
         await self.machine.require(self._record(usable or databases))
-        self.faults += (Fault(name, "database", name, reason, "") for name, reason in reasons.items())
+        self.faults += (RebuildFault(name, "database", name, reason, "") for name, reason in reasons.items())
         return usable
 
     def _record(self, databases: Sequence[DatabaseNeeds]) -> ServerRecord:
@@ -209,7 +209,7 @@ class IndexRebuild:
         }
         changed = [oid for oid, change in changes.items() if change]
         if changed or machine.other_processor:
-            resorted = [oid for oid in changed if changes[oid] is Change.SORTING]
+            resorted = [oid for oid in changed if changes[oid] is CollationChange.SORTING]
             await self._rebuild(database, oid_array(resorted), oid_array(changed))
         renewed = [
             oid for oid, each in collations.items() if changes[oid] or only_version_differs(each, machine.recorded)
@@ -255,7 +255,7 @@ class IndexRebuild:
     def _add_fault(self, database: str, kind: str, name: str, row: Row) -> None:
         """Record the fault that a result row describes, with its example values only if they may be shown."""
         examples = (row["examples"] or "") if self.shows_values else ""
-        self.faults.append(Fault(database, kind, name, row["fault"], examples))
+        self.faults.append(RebuildFault(database, kind, name, row["fault"], examples))
 
     async def _rows(self, database: str, query: str) -> list[dict[str, Any]]:
         """Run a query in a database of the stopped server, in single-user mode, and return its rows."""

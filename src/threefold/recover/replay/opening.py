@@ -25,7 +25,7 @@ from threefold.recover.conf_files.settings_files import effective
 from threefold.recover.folder.marker import editing_marker
 from threefold.recover.folder.reservation import end_reservation, reserve
 from threefold.recover.folder.writing import disk_errors
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Time
 from threefold.recover.replay.completion import Replay, unlock
 from threefold.recover.replay.indexes import IndexRebuild
@@ -41,7 +41,7 @@ from threefold.recover.replay.private_replay import (
 from threefold.recover.replay.selected_databases import SelectedDatabases
 from threefold.recover.replay.start import Promoted, ended_early, mark_history, start_and_promote
 from threefold.recover.server_settings import local_settings
-from threefold.recover.server_settings.connections import Connections
+from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.recover.wal.feed import WalFeed
 from threefold.recover.wal.restored_wal import RestoredWal
@@ -71,10 +71,10 @@ class Opening:
     """
 
     server: Server
-    plan: Plan
+    plan: ReplayPlan
     replay: Replay
     files: ServerFiles
-    connections: Connections
+    connections: OutboundConnections
     clock: Clock
     progress: Progress
     indexes: IndexRebuild | None = None

@@ -20,7 +20,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import history_name
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.replay.start import Promoted, ended_early
 from threefold.recover.wal.feed import WalFeed
 
@@ -38,7 +38,7 @@ class StartOver(Exception):
 async def replay_while_fetching(
     server: Server,
     feed: WalFeed,
-    plan: Plan,
+    plan: ReplayPlan,
     replay: Callable[[], Coroutine[Any, Any, Promoted]],
     fetch_rest: Callable[[], Awaitable[None]],
 ) -> Promoted:
@@ -93,7 +93,7 @@ async def _answer(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     feed: WalFeed,
-    plan: Plan,
+    plan: ReplayPlan,
     *,
     before_promotion: Callable[[], object],
 ) -> None:

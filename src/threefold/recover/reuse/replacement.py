@@ -26,7 +26,7 @@ from threefold.protect.files.restoring.result import Listing
 from threefold.recover.folder.destination import Destination, existing_parent
 from threefold.recover.folder.writing import disk_errors
 from threefold.recover.plan.log import OpenLog
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.reuse import other_files
 from threefold.recover.reuse.old_folder import OldFolder
@@ -68,7 +68,7 @@ class Replacement:
         self._aside = other_files.aside_folder(into, self.vault.clock.now()) / "data"
         self._wanted = {path: file for file in self.manifest.files if (path := self.destination.path(file.path))}
 
-    async def place(self, plan: Plan, log: OpenLog) -> tuple[int, Plan, list[WholeRecord]]:
+    async def place(self, plan: ReplayPlan, log: OpenLog) -> tuple[int, ReplayPlan, list[WholeRecord]]:
         """Check that the stores can complete the recovery, then replace the old database by the snapshot and log.
 
         Returns the number of the snapshot's bytes that were fetched, the plan with the end of the fetched WAL, and the
@@ -93,7 +93,7 @@ class Replacement:
             fetched = await self.preparation.restore(self.vault, self.manifest, progress, matches=matches)
         return fetched, plan, found
 
-    async def _fetch_log(self, plan: Plan, log: OpenLog) -> tuple[Plan, list[WholeRecord]]:
+    async def _fetch_log(self, plan: ReplayPlan, log: OpenLog) -> tuple[ReplayPlan, list[WholeRecord]]:
         """Fetch the log into a temporary folder, and check that it has the target and its tablespaces have a place.
 
         This raises the errors of `prepare_replay` while the old database is still intact. Returns the plan with the end

@@ -160,7 +160,7 @@ def _base(library: str) -> str:
 
 
 @dataclass
-class Connections:
+class OutboundConnections:
     """Controls whether the recovered server keeps its subscriptions, scheduled jobs and archiving.
 
     ``decision`` says whether the server is an isolated copy. It is None if the original is not checked; subscriptions
@@ -189,7 +189,7 @@ class Connections:
         drill: bool = False,
         isolated: bool = False,
         pinned: bool = False,
-    ) -> Connections:
+    ) -> OutboundConnections:
         """Decide from the options whether the recovered server is an isolated copy, or begin to check the original.
 
         That check takes seconds, and runs in the background. `decided` waits for its result.

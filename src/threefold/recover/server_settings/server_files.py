@@ -51,7 +51,7 @@ from threefold.recover.server_settings.configure import (
     update_files,
     write_files,
 )
-from threefold.recover.server_settings.connections import DECIDED, PRELOADED, WORKERS_OFF, Connections
+from threefold.recover.server_settings.connections import DECIDED, PRELOADED, WORKERS_OFF, OutboundConnections
 from threefold.recover.server_settings.local_settings import MachineChecks
 from threefold.storage.vault.server_record import CONF, ServerRecord
 
@@ -92,7 +92,7 @@ class ServerFiles:
     progress: Progress
     restore_command: str
     chosen: Mapping[str, str] = field(default_factory=dict)
-    connections: Connections | None = None
+    connections: OutboundConnections | None = None
     start_overrides: dict[str, str] = field(default_factory=lambda: dict(overrides.SEVERED))
     raised: dict[str, str] = field(default_factory=dict)  # for the replay only: the final values are lower
     highest_limits: Mapping[str, str] = field(default_factory=dict)

@@ -11,22 +11,24 @@ from psycopg.conninfo import conninfo_to_dict
 from threefold.kernel.installation import Kind, how_to_get, in_image, install_command, installation_kind
 from threefold.kernel.version import version
 from threefold.recover.machine import needs as packages
-from threefold.recover.machine.needs import Need, locales_in_use, module_needs
+from threefold.recover.machine.needs import MachineNeed, locales_in_use, module_needs
 from threefold.recover.sheet.server import ServerFacts
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings
 
 IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _SERVICE: Final = re.compile(r"(?!localhost$)[A-Za-z][\w-]*")
-_PACKAGE_LISTS: Final = Need("Linux with systemd. These commands are for Debian and Ubuntu", "apt-get update")
-_APPLICATION_FIRST: Final = Need("The application, installed but stopped: its user must exist to own its files")
-_FREE_PORT: Final = Need(
+_PACKAGE_LISTS: Final = MachineNeed("Linux with systemd. These commands are for Debian and Ubuntu", "apt-get update")
+_APPLICATION_FIRST: Final = MachineNeed("The application, installed but stopped: its user must exist to own its files")
+_FREE_PORT: Final = MachineNeed(
     "A free port 5432. Debian and Ubuntu would create an empty server on it, unless you first type",
     "apt-get install -y postgresql-common && "
     "echo create_main_cluster = false >> /etc/postgresql-common/createcluster.conf",
 )
-_OTHER_VERSIONS: Final = Need(f"If apt lacks that version, first add its repository: `{packages.ADD_REPOSITORY}`")
-_KEY_FILES: Final = Need(
+_OTHER_VERSIONS: Final = MachineNeed(
+    f"If apt lacks that version, first add its repository: `{packages.ADD_REPOSITORY}`"
+)
+_KEY_FILES: Final = MachineNeed(
     'Keys that are files: in the first command below, add `--volume "$PWD/FILE:/FILE"` after `run`, and answer `/FILE`'
 )
 
@@ -61,12 +63,12 @@ def compose_up(settings: Settings) -> str:
     return f"docker compose up --detach {database_service(settings)} threefold threefold-guard"
 
 
-def needs_of(settings: Settings, facts: ServerFacts) -> list[Need]:
+def needs_of(settings: Settings, facts: ServerFacts) -> list[MachineNeed]:
     """List what the machine needs, in the order of the installation."""
     return _of_compose(settings, facts) if in_image() else _of_host(settings, facts)
 
 
-def _of_host(settings: Settings, facts: ServerFacts) -> list[Need]:
+def _of_host(settings: Settings, facts: ServerFacts) -> list[MachineNeed]:
     programs, *others = facts.needs
     needs = [_PACKAGE_LISTS, _threefold()]
     if port_of(settings) == "5432":
@@ -77,44 +79,44 @@ def _of_host(settings: Settings, facts: ServerFacts) -> list[Need]:
     return needs
 
 
-def _threefold() -> Need:
+def _threefold() -> MachineNeed:
     kind = installation_kind()
     source = f"Threefold. {how_to_get(kind, version())} In its folder"
     if kind is Kind.PIP:
-        return Need(f"{source}: `apt-get install -y python3-venv && {install_command(kind)}`")
-    return Need(source, install_command(kind))
+        return MachineNeed(f"{source}: `apt-get install -y python3-venv && {install_command(kind)}`")
+    return MachineNeed(source, install_command(kind))
 
 
-def _of_compose(settings: Settings, facts: ServerFacts) -> list[Need]:
+def _of_compose(settings: Settings, facts: ServerFacts) -> list[MachineNeed]:
     service = database_service(settings)
     needs = [
-        Need("Docker Compose, the application's compose file and its .env. Start no service yet"),
-        Need(
+        MachineNeed("Docker Compose, the application's compose file and its .env. Start no service yet"),
+        MachineNeed(
             f"Threefold's image. Keep a copy of the source of Threefold {version()} or newer away from this site. "
             f"In its folder: `{build_command(facts)}`"
         ),
     ]
     if modules := module_needs(facts.record, facts.major):
         names = "; ".join(each.what for each in modules)
-        needs.append(Need(f"For drills, BASE must be an image of Debian 12 (bookworm) that also has {names}"))
+        needs.append(MachineNeed(f"For drills, BASE must be an image of Debian 12 (bookworm) that also has {names}"))
     if has_database_service(settings):
         needs += [
-            Need(f"For the database's service `{service}`, the image that it had: {facts.needs[0].what}"),
+            MachineNeed(f"For the database's service `{service}`, the image that it had: {facts.needs[0].what}"),
             _data_volume(service, facts),
-            Need(f"In the service `threefold`: `--admin {facts.superuser}`, with its password in PGPASSWORD"),
+            MachineNeed(f"In the service `threefold`: `--admin {facts.superuser}`, with its password in PGPASSWORD"),
         ]
     if any(store.private_key or (store.secret and store.url.startswith("gs:")) for store in settings.store):
         needs.append(_KEY_FILES)
     return needs
 
 
-def _data_volume(service: str, facts: ServerFacts) -> Need:
+def _data_volume(service: str, facts: ServerFacts) -> MachineNeed:
     """With another mount point, the recovery would write beside the volume, and the database would start empty."""
     text = (
         f"In the service `threefold-recover`: the data volume of `{service}`, at exactly the same path. "
         f"The data folder is `{facts.folder_in_container}`"
     )
-    return Need(text if facts.record.data_directory else f"{text}, unless `{service}` sets PGDATA")
+    return MachineNeed(text if facts.record.data_directory else f"{text}, unless `{service}` sets PGDATA")
 
 
 def build_command(facts: ServerFacts) -> str:

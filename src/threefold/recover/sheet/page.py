@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from html import escape
 from typing import Final
 
-from threefold.recover.machine.needs import Need
+from threefold.recover.machine.needs import MachineNeed
 from threefold.storage.stores.keeping import ATTACK_PAGE
 
 STYLE: Final = """
@@ -73,7 +73,7 @@ class SheetStore:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class SheetStep:
     """An instruction, and what to type for it."""
 
     text: str
@@ -94,11 +94,11 @@ class Sheet:
     date: str
     stores: tuple[SheetStore, ...]
     files: tuple[tuple[str, str], ...]
-    needs: tuple[Need, ...]
+    needs: tuple[MachineNeed, ...]
     commands: tuple[str, ...]
     has_locks: bool = False
     postgresql: int | None = None
-    release: tuple[Step, ...] = ()
+    release: tuple[SheetStep, ...] = ()
     desk: str = ""
     attack: str = ""
     survives_attack: bool | None = None
@@ -195,13 +195,13 @@ def _disks_step(sheet: Sheet) -> str:
     return _SERVE_DISKS if has_disks and not sheet.commands[-1].endswith("--recover") else ""
 
 
-def _need(need: Need) -> str:
+def _need(need: MachineNeed) -> str:
     command = f': <code class="install">{escape(need.command)}</code>' if need.command else ""
     item = '<li class="lines">' if "\n" in need.command else "<li>"
     return f"{item}{_with_code(need.what)}{command}</li>\n"
 
 
-def _release_step(step: Step) -> str:
+def _release_step(step: SheetStep) -> str:
     return f'<li>{_with_code(step.text)}\n<pre class="release">{escape(step.command, quote=False)}</pre></li>\n'
 
 

@@ -10,7 +10,7 @@ from threefold.protect.primary.cluster_manager import Tool, is_ours
 from threefold.protect.primary.commit_rules import all_required, listed_standbys
 from threefold.protect.primary.manager_advice import NAMES
 from threefold.recover.sheet.machine import database_service, has_database_service, host_of, port_of
-from threefold.recover.sheet.page import Step
+from threefold.recover.sheet.page import SheetStep
 from threefold.recover.sheet.server import ServerFacts
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings
@@ -22,7 +22,7 @@ def other_standbys(facts: ServerFacts) -> list[str]:
     return [name for name in listed_standbys(protected) if not is_ours(name)]
 
 
-def release_steps(settings: Settings, facts: ServerFacts) -> tuple[Step, ...]:
+def release_steps(settings: Settings, facts: ServerFacts) -> tuple[SheetStep, ...]:
     """Return the step that ends the wait, and the one that keeps the server's disk from filling afterwards.
 
     The value is set, because a RESET would leave one of postgresql.conf in force.
@@ -37,8 +37,8 @@ def release_steps(settings: Settings, facts: ServerFacts) -> tuple[Step, ...]:
         text += f" {manager_advice.REMOVE_HOOK}"
     change = manager_advice.change(manager, {NAMES: all_required(others) if others else ""})
     return (
-        Step(text, change.replace(f" {manager_advice.RELOAD}", f"\n{manager_advice.RELOAD}")),
-        Step(
+        SheetStep(text, change.replace(f" {manager_advice.RELOAD}", f"\n{manager_advice.RELOAD}")),
+        SheetStep(
             "PostgreSQL still keeps its changes for Threefold, which can fill the disk. Unless Threefold is back soon, "
             "end that too. What the stores have stays.",
             manager_advice.drop_slot(manager, slot_name(settings.system.name)),

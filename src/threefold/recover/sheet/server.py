@@ -13,13 +13,15 @@ from threefold.postgres.sql import read_only_session
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Manager, recognise, recorded_manager
 from threefold.protect.reports.survival import Kept
 from threefold.protect.snapshot.database_needs import read_needs
-from threefold.recover.machine.needs import Need, machine_needs
+from threefold.recover.machine.needs import MachineNeed, machine_needs
 from threefold.storage.vault.server_record import ServerRecord, Setting
 
 TIMEOUT_S: Final = 10.0
 _APPLICATION: Final = "threefold sheet"
 _ANY_ADDRESS: Final = frozenset({"*", "0.0.0.0", "::"})  # noqa: S104 - values of PostgreSQL's setting
-_UNKNOWN_SERVER: Final = Need("PostgreSQL of the old server's major version, which the first command of step 3 shows")
+_UNKNOWN_SERVER: Final = MachineNeed(
+    "PostgreSQL of the old server's major version, which the first command of step 3 shows"
+)
 _FIRST_WITH_VERSION_IN_PATH: Final = 18
 _SERVER: Final = """\
 SELECT current_setting('server_version_num')::int / 10000 AS major, rolname::text AS superuser
@@ -50,7 +52,7 @@ class ServerFacts:
         return cls(major, superuser or "postgres", record, recorded_manager(record))
 
     @property
-    def needs(self) -> list[Need]:
+    def needs(self) -> list[MachineNeed]:
         """List the programs, locales and extensions that a machine needs for this server."""
         return machine_needs(self.record, self.major) if self.major else [_UNKNOWN_SERVER]
 

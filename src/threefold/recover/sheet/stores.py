@@ -17,7 +17,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import in_image
 from threefold.kernel.output.words import together
 from threefold.kernel.parsing import text_file
-from threefold.recover.machine.needs import Need
+from threefold.recover.machine.needs import MachineNeed
 from threefold.recover.sheet.page import SheetStore
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
 from threefold.settings.sections.desk import Desk
@@ -82,7 +82,7 @@ def checksum(text: str) -> str:
     return sha256(text.encode()).hexdigest()[:_CHECKSUM_DIGITS]
 
 
-def certificate_needs(settings: Settings) -> list[Need]:
+def certificate_needs(settings: Settings) -> list[MachineNeed]:
     """List the commands that write the stores' certificate authorities. Stores with the same one share a command."""
     users: dict[str, list[Store]] = {}
     uncertain = []  # a public name does not show who has signed its certificate
@@ -111,19 +111,19 @@ def _authority_of(settings: Settings, store: Store) -> str:
     return ""
 
 
-def _certificate_need(text: str, stores: list[Store]) -> Need:
+def _certificate_need(text: str, stores: list[Store]) -> MachineNeed:
     files = [certificate_file(each) for each in stores]
     what = f"The certificate authority of {together([each.name for each in stores])}, as {together(files)}"
     if not 0 < text.count(BEGIN) <= MAX_PRINTED:
         originals = together(sorted({f"`{each.ca_file}`" for each in stores}))
-        return Need(f"{what}. This sheet cannot show it: keep a copy of {originals} with the store's key")
+        return MachineNeed(f"{what}. This sheet cannot show it: keep a copy of {originals} with the store's key")
     return _typed(what, text, files)
 
 
-def _typed(what: str, text: str, files: list[str]) -> Need:
+def _typed(what: str, text: str, files: list[str]) -> MachineNeed:
     """Return the command that writes certificates from paper into these files, with a check for typing errors."""
     how = f"Use a copy if you have one. Otherwise scan or type this; its output must begin with `{checksum(text)}`"
-    return Need(f"{what}. {how}", f"tee {' '.join(files)} <<'EOF' | sha256sum\n{text}EOF")
+    return MachineNeed(f"{what}. {how}", f"tee {' '.join(files)} <<'EOF' | sha256sum\n{text}EOF")
 
 
 def described(settings: Settings, store: Store) -> SheetStore:

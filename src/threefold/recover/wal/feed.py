@@ -25,10 +25,10 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Time
 from threefold.recover.wal.pg_wal import delete_before
-from threefold.recover.wal.restored_wal import ORDERED_BYTES, Horizon, RestoredWal
+from threefold.recover.wal.restored_wal import ORDERED_BYTES, ReplayHorizon, RestoredWal
 from threefold.recover.wal.uncommitted import statement
 from threefold.recover.wal.wal_scan import PARAMETER_CHANGE
 
@@ -51,9 +51,9 @@ class HorizonSearch:
     examined.
     """
 
-    def __init__(self, pg_wal: Path, plan: Plan) -> None:
+    def __init__(self, pg_wal: Path, plan: ReplayPlan) -> None:
         """Put the horizon at the start of the plan's snapshot, with no WAL examined yet."""
-        self.horizon = Horizon(plan.start, plan.snapshot.start)
+        self.horizon = ReplayHorizon(plan.start, plan.snapshot.start)
         self.obstacle: WholeRecord | None = None
         self.searched = plan.start
         self._pg_wal = pg_wal
@@ -102,7 +102,7 @@ def window_bytes(segment_size: int) -> int:
     return max(min(_WINDOW_SEGMENTS * segment_size, _MAX_WINDOW_BYTES), segment_size)
 
 
-def room_needed(plan: Plan) -> int:
+def room_needed(plan: ReplayPlan) -> int:
     """Return the disk space, in bytes, for the WAL of a replay that deletes the segments behind it.
 
     This includes the WAL that was written during the snapshot, which stays until the replay has passed all of it.
@@ -119,7 +119,7 @@ class WalFeed:
     from which on the log has to be fetched completely. Segments are deleted only after the caller has set ``deletes``.
     """
 
-    def __init__(self, pg_wal: Path, plan: Plan, owner: Account, on_obstacle: Callable[[str, Lsn], None]) -> None:
+    def __init__(self, pg_wal: Path, plan: ReplayPlan, owner: Account, on_obstacle: Callable[[str, Lsn], None]) -> None:
         """Start at the beginning of the plan's WAL, with no segment placed, requested or deleted yet."""
         self.owner = owner
         self.deletes = False
@@ -135,7 +135,7 @@ class WalFeed:
         self._changed = asyncio.Condition()
 
     @property
-    def horizon(self) -> Horizon:
+    def horizon(self) -> ReplayHorizon:
         """Return the point up to which PostgreSQL may replay while the fetch goes on."""
         return self._search.horizon
 

@@ -21,7 +21,7 @@ from threefold.postgres.wal.record_search import (
     records_on_page,
 )
 from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, may_have_timed, timed_backwards, timed_records
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 
 _TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT, TimedKind.PREPARE)
 _WINDOW_BYTES: Final = 64 * 1024
@@ -33,7 +33,7 @@ _BLOCK_HAS_IMAGE: Final = 0x10
 
 
 @dataclass(frozen=True, slots=True)
-class Horizon:
+class ReplayHorizon:
     """The point before which the WAL may already be replayed and deleted, while the fetch goes on (feed.py).
 
     That point is ``until``. The WAL before it cannot be searched again, so two facts about it are kept: ``quiet_from``
@@ -51,12 +51,12 @@ class RestoredWal:
     The search covers the WAL from the snapshot's start, or from a later ``horizon``, up to ``end``.
     """
 
-    def __init__(self, pg_wal: Path, plan: Plan, end: Lsn, horizon: Horizon | None = None) -> None:
+    def __init__(self, pg_wal: Path, plan: ReplayPlan, end: Lsn, horizon: ReplayHorizon | None = None) -> None:
         """List the segment files that ``pg_wal`` has now. Files that arrive later are not searched."""
         # If a segment has files of several timelines, PostgreSQL reads that of the newest one.
         self._segments = {path.name[8:]: path for path in sorted(pg_wal.glob("?" * 24))}
         self._size = plan.snapshot.segment_size
-        self._horizon = horizon or Horizon(plan.start, plan.snapshot.start)
+        self._horizon = horizon or ReplayHorizon(plan.start, plan.snapshot.start)
         self._start = max(plan.snapshot.start, self._horizon.until)
         self._end = end
         self._windows = -(-end // _WINDOW_BYTES)  # the number after that of the last window
@@ -95,15 +95,15 @@ class RestoredWal:
         ends = (each.end for each in self._backwards(end) if each.kind in _TRANSACTION_ENDS)
         return next(ends, self._horizon.quiet_from)
 
-    def horizon_at(self, until: Lsn) -> Horizon:
+    def horizon_at(self, until: Lsn) -> ReplayHorizon:
         """Return a horizon at the later position ``until``, which remembers the last transactions before it."""
         ends = (each for each in self._beginning_before(until, self._start) if each.kind in _TRANSACTION_ENDS)
         last = next(ends, None)
         earlier = self._horizon
         if last is None:
-            return Horizon(until, earlier.quiet_from, earlier.last_commit)
+            return ReplayHorizon(until, earlier.quiet_from, earlier.last_commit)
         commit = last if last.kind is TimedKind.COMMIT else self.last_commit_from(self._start, until)
-        return Horizon(until, last.end, commit.at if commit else earlier.last_commit)
+        return ReplayHorizon(until, last.end, commit.at if commit else earlier.last_commit)
 
     def commits_after(self, found: WholeRecord) -> bool:
         """Decide whether the transaction of the record ``found`` commits within this WAL.

@@ -27,9 +27,9 @@ from threefold.postgres.wal.layout import segment_name
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timed_records import TimedRecord
 from threefold.postgres.wal.timeline import History, TimelineSwitch, history_name, timeline_at
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Position, Time
-from threefold.recover.wal.restored_wal import Horizon, RestoredWal
+from threefold.recover.wal.restored_wal import ReplayHorizon, RestoredWal
 from threefold.recover.wal.uncommitted import earlier_end, move_warnings, review, statement
 from threefold.recover.wal.wal_scan import between
 
@@ -60,13 +60,13 @@ class StopPoint:
 
 def find_stop_point(
     pg_wal: Path,
-    plan: Plan,
+    plan: ReplayPlan,
     history: History,
     found: Sequence[WholeRecord],
     *,
     log_end: Lsn,
     may_skip: bool = True,
-    horizon: Horizon | None = None,
+    horizon: ReplayHorizon | None = None,
 ) -> StopPoint:
     """Search the WAL in ``pg_wal`` for the exact position at which the replay to the plan's target has to end.
 
@@ -107,7 +107,7 @@ def find_stop_point(
     return StopPoint(end, timeline, wal.last_commit(end), quiet_from, reviewed.skipped, notes, quiet_until)
 
 
-def _end_of_target(wal: RestoredWal, plan: Plan) -> Lsn:
+def _end_of_target(wal: RestoredWal, plan: ReplayPlan) -> Lsn:
     """Return the LSN at which the target is reached: the plan's end, or for a time the first later transaction end.
 
     Raises BadInput if the log does not reach the time, or if the target is before the end of the snapshot.
@@ -125,7 +125,7 @@ def _end_of_target(wal: RestoredWal, plan: Plan) -> Lsn:
     return end or plan.end
 
 
-def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
+def cut(pg_wal: Path, plan: ReplayPlan, stop: StopPoint) -> None:
     """Make the WAL in ``pg_wal`` end at the stop point, and replace the skipped records by ones without effect.
 
     The rest of the last segment becomes zeros, which PostgreSQL takes for the end of the WAL. Later timelines are
@@ -150,7 +150,7 @@ def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
                 path.rename(pg_wal / segment_name(stop.timeline, number, size))
 
 
-def restored_commits(pg_wal: Path, plan: Plan, start: int, end: int) -> list[TimedRecord]:
+def restored_commits(pg_wal: Path, plan: ReplayPlan, start: int, end: int) -> list[TimedRecord]:
     """Return the commit records that begin in [start, end) of the WAL that a recovery has placed in ``pg_wal``."""
     return RestoredWal(pg_wal, plan, plan.end).commits(start, end)
 

@@ -23,7 +23,7 @@ from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timed_records import TimedKind, timed_backwards
 from threefold.recover.plan.log import OpenLog
-from threefold.recover.plan.replay_plan import Plan, segment_begin
+from threefold.recover.plan.replay_plan import ReplayPlan, segment_begin
 from threefold.recover.plan.targets import Time
 from threefold.recover.wal.feed import WalFeed
 from threefold.recover.wal.pg_wal import WalFiles, refuse_early_end, refuse_gap, sync_wal, write_histories
@@ -171,7 +171,7 @@ class BackgroundWal:
     ended.
     """
 
-    def __init__(self, log: OpenLog, plan: Plan, into: Path, feed: WalFeed | None = None) -> None:
+    def __init__(self, log: OpenLog, plan: ReplayPlan, into: Path, feed: WalFeed | None = None) -> None:
         """Create the task that fetches the plan's WAL from ``log`` into pg_wal of the data folder ``into``."""
         self.plan = plan
         self._feed = feed

@@ -21,8 +21,8 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import size
 from threefold.kernel.parsing.time_text import iso
 from threefold.recover.before.first_questions import points_of_all_parts
-from threefold.recover.before.log_activity import Activity, ActivityReader, Written
-from threefold.recover.before.recovery_points import Period, RecoveryPoints, periods_of
+from threefold.recover.before.log_activity import ActivityReader, LogActivity, Written
+from threefold.recover.before.recovery_points import RecoveryPeriod, RecoveryPoints, periods_of
 from threefold.recover.plan.log import opened_log
 from threefold.recover.plan.replay_plan import time_target
 from threefold.settings.components import Components, journal_of
@@ -74,7 +74,7 @@ class Axis:
     def x(self, at: datetime) -> float:
         return round(100 * min(max((at - self.since) / (self.until - self.since), 0), 1), 3)
 
-    def periods(self, periods: Sequence[Period]) -> list[Period]:
+    def periods(self, periods: Sequence[RecoveryPeriod]) -> list[RecoveryPeriod]:
         """The visible periods, cut to the axis."""
         cut = (replace(each, since=max(each.since, self.since), until=min(each.until, self.until)) for each in periods)
         return [each for each in cut if each.since < each.until]
@@ -144,16 +144,16 @@ async def _unless_unknown(what: str, events: Awaitable[list[Event]], unknown: li
 
 async def _activity(
     visit: Visit, parts: Components, points: RecoveryPoints, axis: Axis, unknown: list[str]
-) -> Activity:
+) -> LogActivity:
     if points.extent is None or not points.usable:
-        return Activity()
+        return LogActivity()
     log = opened_log(parts.stores, parts.keyring, parts.clock, lambda _: None, points.extent)
     reader = visit.console.kept(ActivityReader, visit.system_name, ActivityReader)
     try:
         return await reader.read(log, points.usable, axis.since)
     except ThreefoldError as error:
         unknown.append(f"the rate of change and the restore points are unknown: {error.message}")
-        return Activity()
+        return LogActivity()
 
 
 def _snapshots(all_parts: Sequence[RecoveryPoints]) -> Iterator[Event]:
@@ -184,7 +184,7 @@ def _kept_copies(all_parts: Sequence[RecoveryPoints]) -> list[dict[str, object]]
     return found
 
 
-def _restore_points(activity: Activity | None) -> Iterator[Event]:
+def _restore_points(activity: LogActivity | None) -> Iterator[Event]:
     """A name can repeat, so the link has the position."""
     for each in activity.restore_points if activity else ():
         link = f"/actions/recover?{urlencode({'to': str(each.end)})}"

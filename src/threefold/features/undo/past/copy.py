@@ -47,7 +47,7 @@ from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.check import MachineCheck
 from threefold.recover.machine.sort_changes import change_of
 from threefold.recover.plan.log import OpenLog
-from threefold.recover.plan.replay_plan import Plan
+from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest
 from threefold.recover.replay.selected_databases import REPLAY_SETTINGS, InvalidPages
 from threefold.recover.server_settings.recorded_settings import record_at
@@ -275,7 +275,7 @@ class PastCopy:
     ``wanted`` has the numbers of the relation files that it was asked to have, and ``left_out`` those that it lacks.
     """
 
-    def __init__(self, folder: TemporaryCopy, binaries: Binaries, plan: Plan, log: OpenLog, clock: Clock) -> None:
+    def __init__(self, folder: TemporaryCopy, binaries: Binaries, plan: ReplayPlan, log: OpenLog, clock: Clock) -> None:
         """Prepare a server in ``folder`` that replays ``log`` by ``plan``. Nothing is restored or started yet."""
         self.folder = folder
         self.log = log

@@ -22,7 +22,7 @@ from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.binaries import Binaries
 from threefold.recover.folder.writing import disk_errors
 from threefold.recover.plan.log import OpenLog, open_quorum_log
-from threefold.recover.plan.replay_plan import Plan, choose
+from threefold.recover.plan.replay_plan import ReplayPlan, choose
 from threefold.recover.plan.targets import Position, RestorePoint
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
@@ -66,14 +66,14 @@ class Stored:
             await self.scanner.last_end(moment, latest), (snapshot if snapshot.stopped <= moment else oldest).stop
         )
 
-    def plan(self, position: int) -> Plan:
+    def plan(self, position: int) -> ReplayPlan:
         """Choose the snapshot and the WAL that lead to ``position``. Raises Refused if it precedes all snapshots."""
         try:
             return choose(self.snapshots, self.log.extent, Position(Lsn(position)))
         except BadInput:
             raise self._too_early("only later transactions can be taken back") from None
 
-    def older_plan(self, plan: Plan) -> Plan | None:
+    def older_plan(self, plan: ReplayPlan) -> ReplayPlan | None:
         """Return a plan for the same position from the preceding snapshot, or None if there is none."""
         older = [each for each in self.snapshots if each.stop < plan.snapshot.stop]
         try:
@@ -166,7 +166,7 @@ class Past:
                 plan = older
 
     async def _follow(
-        self, stored: Stored, plan: Plan, login: Login, files: frozenset[int], progress: Progress
+        self, stored: Stored, plan: ReplayPlan, login: Login, files: frozenset[int], progress: Progress
     ) -> PastCopy:
         """Advance the kept copy to the end of ``plan``, or restore a new one, and return it.
 
@@ -187,7 +187,7 @@ class Past:
             raise
         return copy
 
-    def _new_copy(self, stored: Stored, plan: Plan) -> PastCopy:
+    def _new_copy(self, stored: Stored, plan: ReplayPlan) -> PastCopy:
         """Create the folder and the object for a new past copy, with the PostgreSQL version of the plan's snapshot."""
         binaries = self._find_binaries(plan.snapshot.major)
         with disk_errors(self._work_dir):
@@ -207,7 +207,7 @@ class Past:
         await asyncio.to_thread(remove_abandoned, self._work_dir)
 
 
-def _continues(copy: PastCopy, log: OpenLog, plan: Plan) -> bool:
+def _continues(copy: PastCopy, log: OpenLog, plan: ReplayPlan) -> bool:
     """Tell whether an existing copy can serve ``plan`` by replaying on: it has the same history, and is in range."""
     same_history = (copy.log.extent.part, copy.log.extent.timeline) == (log.extent.part, log.extent.timeline)
     return same_history and plan.start <= copy.position <= plan.end

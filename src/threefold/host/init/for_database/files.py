@@ -19,7 +19,7 @@ from typing import Final
 
 from threefold.host.init.for_database import samples
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.login import Login
+from threefold.host.init.for_database.login import DatabaseLogin
 from threefold.host.init.for_database.samples import MAX_FOLLOWED, Lookup, compare
 from threefold.host.init.for_database.stores import overlap
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
@@ -43,7 +43,7 @@ _MAX_NAMED: Final = 3
 
 
 @dataclass(slots=True)
-class Part:
+class ApplicationPath:
     """A folder or file of an application, or another one that the user names."""
 
     name: str
@@ -136,12 +136,12 @@ class FileChoice:
     ``own`` holds Threefold's folder and its stores. A set that contained one would store what it has just stored.
     """
 
-    login: Login
+    login: DatabaseLogin
     own: Sequence[Path]
     dialogue: Dialogue
-    parts: list[Part] = field(default_factory=list)
+    parts: list[ApplicationPath] = field(default_factory=list)
 
-    def choose(self, applications: Sequence[Application], given: Sequence[str]) -> list[Part]:
+    def choose(self, applications: Sequence[Application], given: Sequence[str]) -> list[ApplicationPath]:
         """Choose the sets of files from the recognised applications, the ``given`` paths and the user's answers.
 
         Raises BadInput for a value of ``given`` that cannot be protected.
@@ -151,7 +151,9 @@ class FileChoice:
             shares_keys = is_further and any(each.per_database for each in application.files)
             for preset in (each for each in application.files if not (shares_keys and each.keys)):
                 name = self._unique(f"{preset.name}-{application.database}" if number else preset.name)
-                self.parts.append(Part(name, application.database, application, preset, references=preset.references))
+                self.parts.append(
+                    ApplicationPath(name, application.database, application, preset, references=preset.references)
+                )
                 self._sample(self.parts[-1])
                 self._count_elsewhere(self.parts[-1], preset)
         for text in sorted(given, key=lambda each: not _split(each)[0]):  # those with a name first
@@ -170,7 +172,7 @@ class FileChoice:
         """Return the paths that are chosen so far."""
         return [each.path for each in self.parts if each.path]
 
-    def _complete(self, part: Part, *, may_guess: bool) -> None:
+    def _complete(self, part: ApplicationPath, *, may_guess: bool) -> None:
         """Find the path of a preset's part, or drop the part if a set for all databases has its folder.
 
         Without ``may_guess``, only a folder whose content proves that it is the application's is taken.
@@ -188,7 +190,7 @@ class FileChoice:
                 self._propose(part, part.application, part.preset)
             self._widen(part)
 
-    def _shared_with(self, part: Part) -> Part | None:
+    def _shared_with(self, part: ApplicationPath) -> ApplicationPath | None:
         """Find another part whose path has the folder of this part's database."""
         shared = next((each for each in self.parts if each.every_database and each is not part), None)
         if not (shared and shared.path and part.preset and part.preset.per_database):
@@ -196,7 +198,7 @@ class FileChoice:
         own = shared.path / part.database
         return shared if own.is_dir() and part.path in {None, own} else None
 
-    def _widen(self, part: Part) -> None:
+    def _widen(self, part: ApplicationPath) -> None:
         """Let a part cover the folders of all databases, so that later ones are protected too.
 
         Only one part can do that. The databases of a second installation keep their own sets.
@@ -216,7 +218,7 @@ class FileChoice:
             if part.sample:
                 part.sample = [each.below(prefix_of(EVERY_DATABASE, part.database)) for each in part.sample]
 
-    def _add_folders_in_use(self, part: Part, application: Application, preset: PresetFiles) -> None:
+    def _add_folders_in_use(self, part: ApplicationPath, application: Application, preset: PresetFiles) -> None:
         """Give a part to each folder of this kind that the application uses, such as its folders of add-ons."""
         for folder in folders_in_use(application, preset, self._paths):
             if not any(path_within(folder, each) for each in self._paths):
@@ -224,7 +226,7 @@ class FileChoice:
                     path = self._checked(str(folder))
                     self._free(part).path = path
 
-    def _free(self, part: Part) -> Part:
+    def _free(self, part: ApplicationPath) -> ApplicationPath:
         """Return the part if it has no path yet, and otherwise a new one of the same kind."""
         if part.path is None:
             return part
@@ -240,12 +242,12 @@ class FileChoice:
         path = self._checked(rest)
         part = next((each for each in self.parts if each.name == name), None) if name else self._part_for(path)
         if part is None:
-            self.parts.append(part := Part(self._unique(name or path.name), self.login.database))
+            self.parts.append(part := ApplicationPath(self._unique(name or path.name), self.login.database))
         elif part.path is not None:
             raise BadInput(f"--files has the name {name} twice", hint="give each path its own name")
         part.path = path
 
-    def _part_for(self, path: Path) -> Part | None:
+    def _part_for(self, path: Path) -> ApplicationPath | None:
         """The part whose usual place it is. Otherwise a folder holds attachments, and a single file holds keys."""
         if signed := [each for each in self.parts if each.preset and each.preset.keys and has_sign(path, each.preset)]:
             return self._free(signed[0])
@@ -257,7 +259,7 @@ class FileChoice:
         unplaced = [part for part in alike if not self._has_known_folder(part)]
         return next(iter(usual + matching + unplaced), None)
 
-    def _has_known_folder(self, part: Part) -> bool:
+    def _has_known_folder(self, part: ApplicationPath) -> bool:
         """Decide whether the paths that are chosen so far lead to the folder of this part's database."""
         if not (part.application and part.preset and part.preset.per_database):
             return False
@@ -283,7 +285,7 @@ class FileChoice:
             raise BadInput(f"{path} overlaps {other}", hint="keep Threefold's folders apart from the application's")
         return path
 
-    def _propose(self, part: Part, application: Application, preset: PresetFiles) -> None:
+    def _propose(self, part: ApplicationPath, application: Application, preset: PresetFiles) -> None:
         places = places_of(application, preset, self._paths)
         part.path = next(filter(None, (self._if_plausible(part, str(each)) for each in places)), None)
         if not self.dialogue.interactive or (part.path is None and not part.is_missing):
@@ -297,7 +299,7 @@ class FileChoice:
             else:
                 return
 
-    def _if_plausible(self, part: Part, text: str) -> Path | None:
+    def _if_plausible(self, part: ApplicationPath, text: str) -> Path | None:
         try:
             path = self._checked(text)
         except BadInput:
@@ -312,7 +314,7 @@ class FileChoice:
             except BadInput as error:
                 self.dialogue.say(error.message)
 
-    def _sample(self, part: Part) -> None:
+    def _sample(self, part: ApplicationPath) -> None:
         if not part.references or self.login.reader is None:
             return
         try:
@@ -323,12 +325,12 @@ class FileChoice:
         except ThreefoldError:
             part.sample = None  # the login may not read the table; a drill may
 
-    def _count_elsewhere(self, part: Part, preset: PresetFiles) -> None:
+    def _count_elsewhere(self, part: ApplicationPath, preset: PresetFiles) -> None:
         if preset.elsewhere and self.login.reader is not None:
             with suppress(ThreefoldError):  # then `references`, which reads the same table, has its finding
                 part.elsewhere = asyncio.run(samples.rows_elsewhere(self.login.reader, part.database, preset.elsewhere))
 
-    def _prove(self, part: Part, lookup: Lookup) -> None:
+    def _prove(self, part: ApplicationPath, lookup: Lookup) -> None:
         """Compare the rows with the folder, and choose the links to follow."""
         exclude = part.exclude
         if part.has_rows and not part.finding:
@@ -345,7 +347,7 @@ class FileChoice:
                 filter(None, [part.finding, "the folder is empty, so check its path and its volume"])
             )
 
-    def _sample_behind(self, part: Part, links: Sequence[bytes]) -> None:
+    def _sample_behind(self, part: ApplicationPath, links: Sequence[bytes]) -> None:
         """Add rows whose files are behind these links, because the sample may have none of them."""
         if part.sample and links and (dsn := self.login.reader):
             with suppress(ThreefoldError):  # then these links have a warning
@@ -354,7 +356,7 @@ class FileChoice:
                 more = asyncio.run(samples.references(dsn, part.database, part.name, part.references, own))
                 part.sample = list(dict.fromkeys([*part.sample, *(each.below(prefix) for each in more)]))
 
-    def _compare(self, part: Part, lookup: Lookup) -> str:
+    def _compare(self, part: ApplicationPath, lookup: Lookup) -> str:
         if not part.sample:
             part.doubtful = True
             why = (
@@ -375,7 +377,7 @@ class FileChoice:
         faults = ", ".join(f"{number:,} {fault}" for fault, number in found.faults.most_common())
         return f"{text} ({faults}); a drill fails on each of the others" if faults else text
 
-    def _find_columns(self, part: Part, lookup: Lookup) -> str:
+    def _find_columns(self, part: ApplicationPath, lookup: Lookup) -> str:
         try:
             dsn = self.login.reader
             columns = asyncio.run(samples.file_columns(dsn, part.database, lookup)) if dsn else []

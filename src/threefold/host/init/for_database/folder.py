@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.init.create import BUCKET, building, create_store, write_secret
-from threefold.host.init.for_database.files import Part
-from threefold.host.init.for_database.login import Login
-from threefold.host.init.for_database.stores import Bucket, Disk
+from threefold.host.init.for_database.files import ApplicationPath
+from threefold.host.init.for_database.login import DatabaseLogin
+from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice
 from threefold.host.init.unattended import Unattended
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
@@ -34,10 +34,10 @@ class Choices:
     """What goes into the settings. ``ports``: one for each store, used if it is a `Disk`."""
 
     name: str
-    login: Login
-    stores: Sequence[Bucket | Disk]
+    login: DatabaseLogin
+    stores: Sequence[RemoteStoreChoice | DiskStoreChoice]
     ports: Sequence[int]
-    parts: Sequence[Part]
+    parts: Sequence[ApplicationPath]
     unattended: Unattended = field(default_factory=Unattended)
 
 
@@ -57,10 +57,12 @@ def creating_folder(folder: Path, choices: Choices, passphrase: str) -> Iterator
         yield load(draft / local_files.SETTINGS)
 
 
-def create_stores(draft: Path, stores: Sequence[Bucket | Disk], disks: ExitStack, folder: Path) -> None:
+def create_stores(
+    draft: Path, stores: Sequence[RemoteStoreChoice | DiskStoreChoice], disks: ExitStack, folder: Path
+) -> None:
     """Write the stores' keys into the draft of ``folder``, and create the local ones. A failure empties ``disks``."""
     for each in stores:
-        if isinstance(each, Bucket):
+        if isinstance(each, RemoteStoreChoice):
             for name, secret in each.secrets.items():
                 write_secret(draft / local_files.SECRETS / name, secret)
             continue
@@ -73,10 +75,12 @@ def create_stores(draft: Path, stores: Sequence[Bucket | Disk], disks: ExitStack
             raise _unwritable(each.folder or folder, error) from None
 
 
-def store_tables(stores: Sequence[Bucket | Disk], ports: Sequence[int]) -> list[dict[str, object]]:
+def store_tables(
+    stores: Sequence[RemoteStoreChoice | DiskStoreChoice], ports: Sequence[int]
+) -> list[dict[str, object]]:
     """Return the [[store]] tables. ``ports`` has one for each store, which only a `Disk` uses."""
     return [
-        each.store.model_dump(exclude_defaults=True) if isinstance(each, Bucket) else _own(each, port)
+        each.store.model_dump(exclude_defaults=True) if isinstance(each, RemoteStoreChoice) else _own(each, port)
         for each, port in zip(stores, ports, strict=True)
     ]
 
@@ -121,7 +125,7 @@ def _settings(choices: Choices) -> str:
     return "\n".join(tables)
 
 
-def _own(disk: Disk, port: int) -> dict[str, object]:
+def _own(disk: DiskStoreChoice, port: int) -> dict[str, object]:
     name = disk.name
     return {
         "name": name,

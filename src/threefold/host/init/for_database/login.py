@@ -59,7 +59,7 @@ FROM pg_roles r WHERE rolname IN (session_user, %s) ORDER BY is_given DESC"""
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class DatabaseLogin:
     """The login to an existing database that the setup has determined, and what it found there.
 
     ``dsn`` and ``password`` are for the settings. ``reader`` is the given login, or None if it was rejected.
@@ -81,7 +81,7 @@ class Login:
         return str(conninfo_to_dict(self.dsn)["dbname"])
 
 
-def login_of(text: str, role: str, dialogue: Dialogue) -> Login:
+def login_of(text: str, role: str, dialogue: Dialogue) -> DatabaseLogin:
     """Connect with the string of ``--database``. Raises BadInput, Refused or Unavailable."""
     given = _parameters(text)
     rejection = _try(given, dialogue)
@@ -97,12 +97,12 @@ def login_of(text: str, role: str, dialogue: Dialogue) -> Login:
         # PGPASSWORD may be an administrator's, set for `threefold up --admin`.
         password = given.get("password", "")
         own = password if password != os.environ.get("PGPASSWORD") else ""
-        return Login(dsn, own or _new_password(), None, warning=warning)
+        return DatabaseLogin(dsn, own or _new_password(), None, warning=warning)
     login = _accepted(given, role, dialogue)
     return replace(login, manager=asyncio.run(manager_at(login.reader))) if login.reader else login
 
 
-def _accepted(given: dict[str, str], role: str, dialogue: Dialogue) -> Login:
+def _accepted(given: dict[str, str], role: str, dialogue: Dialogue) -> DatabaseLogin:
     reader = make_conninfo(**given | {"client_encoding": "UTF8"})
     facts, *taken = asyncio.run(_role_facts(reader, role))
     user, found = facts["rolname"], asyncio.run(recognise(reader))
@@ -116,13 +116,13 @@ def _accepted(given: dict[str, str], role: str, dialogue: Dialogue) -> Login:
         with psycopg.connect(checked_conninfo(login_dsn(reader))) as connection:
             # An unused password may be an administrator's.
             used = given.get("password") if connection.pgconn.used_password else None
-        return Login(_stored(given | {"user": user, "dbname": facts["database"]}), used, reader, found)
+        return DatabaseLogin(_stored(given | {"user": user, "dbname": facts["database"]}), used, reader, found)
     password = dialogue.ask(f"The role {role} exists. Its password", secret=True) if taken else ""
     unknown = taken and not password
     warning = f"The role {role} exists already: write its password into secrets/threefold.password." if unknown else ""
     server = {name: value for name, value in given.items() if name not in _PERSONAL}
     server["dbname"] = found.applications[0].database if found.applications else facts["database"]
-    return Login(_stored(server | {"user": role}), password or _new_password(), reader, found, warning)
+    return DatabaseLogin(_stored(server | {"user": role}), password or _new_password(), reader, found, warning)
 
 
 def _parameters(text: str) -> dict[str, str]:

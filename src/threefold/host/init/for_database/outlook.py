@@ -29,7 +29,7 @@ Plan = Mapping[str, PlannedStore]
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class StoresOutlook:
     """What the stores will mean. ``delay_s`` is None if fewer than two have passed, and ``advice`` has sentences."""
 
     plan: Plan
@@ -39,7 +39,7 @@ class Outlook:
     advice: list[str]
 
 
-def outlook_of(settings: Settings, trial: Trial) -> Outlook:
+def outlook_of(settings: Settings, trial: Trial) -> StoresOutlook:
     """Apply the price table to the measurements of a new folder."""
     prices = prices_of(settings)
     plan = dict(_planned(settings, trial, prices))
@@ -49,7 +49,7 @@ def outlook_of(settings: Settings, trial: Trial) -> Outlook:
     times = {name: each.latency_s for name, each in plan.items() if each.latency_s is not None}
     delay_s = max(times.values()) if len(times) == QUORUM else bill.wait_s
     advice = [*_faster_choice(plan, times, delay_s), *_cheaper_choice(plan, bill_of, prices)]
-    return Outlook(plan, bill, prices.currency, delay_s, advice)
+    return StoresOutlook(plan, bill, prices.currency, delay_s, advice)
 
 
 def _planned(settings: Settings, trial: Trial, prices: Prices) -> Iterator[tuple[str, PlannedStore]]:

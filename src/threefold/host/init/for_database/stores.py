@@ -40,7 +40,7 @@ GOOGLE_KEY_ADVICE: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Bucket:
+class RemoteStoreChoice:
     """A store elsewhere. ``secrets``: the files to write into secrets/, by name."""
 
     store: Store
@@ -48,14 +48,14 @@ class Bucket:
 
 
 @dataclass(frozen=True, slots=True)
-class Disk:
+class DiskStoreChoice:
     """A store that `threefold up` serves. ``folder``: None for the default, storage/NAME."""
 
     name: str
     folder: Path | None = None
 
 
-def stores_of(given: Sequence[str], home: Path, dialogue: Dialogue) -> list[Bucket | Disk]:
+def stores_of(given: Sequence[str], home: Path, dialogue: Dialogue) -> list[RemoteStoreChoice | DiskStoreChoice]:
     """Three stores. Raises BadInput."""
     if len(given) > len(STORES) or (0 < len(given) < len(STORES) and not dialogue.interactive):
         raise BadInput(
@@ -66,7 +66,7 @@ def stores_of(given: Sequence[str], home: Path, dialogue: Dialogue) -> list[Buck
         dialogue.say(
             "A store is s3://BUCKET/PREFIX, gs://..., az://..., sftp://USER@HOST/PATH or a folder on this machine."
         )
-    found: list[Bucket | Disk] = []
+    found: list[RemoteStoreChoice | DiskStoreChoice] = []
     for number, name in enumerate(STORES):
         if number >= len(given):
             found.append(_asked(name, found, home, dialogue))
@@ -77,9 +77,9 @@ def stores_of(given: Sequence[str], home: Path, dialogue: Dialogue) -> list[Buck
     return [placed(each, dialogue) for each in found]
 
 
-def placed(chosen: Bucket | Disk, dialogue: Dialogue) -> Bucket | Disk:
+def placed(chosen: RemoteStoreChoice | DiskStoreChoice, dialogue: Dialogue) -> RemoteStoreChoice | DiskStoreChoice:
     """Ask where a store is, unless its URL says so. A folder is always at the site."""
-    if isinstance(chosen, Disk) or chosen.store.at_site is not None or not dialogue.interactive:
+    if isinstance(chosen, DiskStoreChoice) or chosen.store.at_site is not None or not dialogue.interactive:
         return chosen
     store = chosen.store
     default, shown = ("y", "Y/n") if has_private_address(store) else ("n", "y/N")
@@ -90,7 +90,9 @@ def placed(chosen: Bucket | Disk, dialogue: Dialogue) -> Bucket | Disk:
     return replace(chosen, store=store.model_copy(update={"at_site": _ANSWERS[answer]}))
 
 
-def _asked(name: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Dialogue) -> Bucket | Disk:
+def _asked(
+    name: str, earlier: Sequence[RemoteStoreChoice | DiskStoreChoice], home: Path, dialogue: Dialogue
+) -> RemoteStoreChoice | DiskStoreChoice:
     """Asks until the answer is usable. The default always is."""
     while True:
         try:
@@ -100,11 +102,13 @@ def _asked(name: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Di
             dialogue.say("; ".join(filter(None, (error.message, error.hint))))
 
 
-def store_of(name: str, text: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Dialogue) -> Bucket | Disk:
+def store_of(
+    name: str, text: str, earlier: Sequence[RemoteStoreChoice | DiskStoreChoice], home: Path, dialogue: Dialogue
+) -> RemoteStoreChoice | DiskStoreChoice:
     """Read one store, which must differ from the ``earlier`` ones. Raises BadInput."""
-    store: Bucket | Disk
+    store: RemoteStoreChoice | DiskStoreChoice
     if names_sftp(text):
-        store = Bucket(*sftp_store(name, text, dialogue))
+        store = RemoteStoreChoice(*sftp_store(name, text, dialogue))
     elif "://" in text:
         store = bucket_of(name, text.strip(), dialogue)
     else:
@@ -114,9 +118,9 @@ def store_of(name: str, text: str, earlier: Sequence[Bucket | Disk], home: Path,
     return store
 
 
-def _disk(name: str, text: str, home: Path) -> Disk:
+def _disk(name: str, text: str, home: Path) -> DiskStoreChoice:
     if not text:
-        return Disk(name)
+        return DiskStoreChoice(name)
     if text.partition(":")[0].lower() in _PROVIDERS:
         raise BadInput(f"invalid URL of store {name}", hint="write s3://BUCKET/PREFIX, gs://... or az://...")
     folder = Path(text).expanduser().resolve()
@@ -133,7 +137,7 @@ def _disk(name: str, text: str, home: Path) -> Disk:
         reason = "cannot be written" if parent.is_dir() else "is not a folder"
         hint = "choose a folder where you may write"
         raise BadInput(f"cannot create a store in {folder}: {parent} {reason}", hint=hint)
-    return Disk(name, folder)
+    return DiskStoreChoice(name, folder)
 
 
 def overlap(one: Path, other: Path) -> bool:
@@ -141,7 +145,7 @@ def overlap(one: Path, other: Path) -> bool:
     return one.is_relative_to(other) or other.is_relative_to(one)
 
 
-def bucket_of(name: str, text: str, dialogue: Dialogue) -> Bucket:
+def bucket_of(name: str, text: str, dialogue: Dialogue) -> RemoteStoreChoice:
     """Read a bucket's URL and its credentials. No error quotes the URL, which can contain a secret."""
     url, _, query = text.partition("?")
     scheme = url.partition(":")[0]
@@ -172,7 +176,7 @@ def bucket_of(name: str, text: str, dialogue: Dialogue) -> Bucket:
     if scheme == "s3" and not store.endpoint and not store.region:
         store = store.model_copy(update={"region": aws_region(_config(store))})
     provider = store.provider or urlsplit(store.endpoint or "").hostname or _PROVIDERS[scheme]
-    return Bucket(store.model_copy(update={"provider": provider}), secrets)
+    return RemoteStoreChoice(store.model_copy(update={"provider": provider}), secrets)
 
 
 def _credentials(name: str, scheme: str, values: dict[str, str], dialogue: Dialogue) -> dict[str, str]:
@@ -215,12 +219,12 @@ def _config(store: Store) -> StoreConfig:
     return StoreConfig(name=store.name, url=store.url, endpoint=store.endpoint, region=store.region)
 
 
-def _refuse_shared(one: Bucket | Disk, other: Bucket | Disk) -> None:
-    if isinstance(one, Bucket) and isinstance(other, Bucket):
+def _refuse_shared(one: RemoteStoreChoice | DiskStoreChoice, other: RemoteStoreChoice | DiskStoreChoice) -> None:
+    if isinstance(one, RemoteStoreChoice) and isinstance(other, RemoteStoreChoice):
         a, b = _config(one.store), _config(other.store)
         # At Azure, the account is a part of the location, and it is known only by reference.
         names, shared = (a.name, b.name), not a.url.startswith("az:") and shares_objects(a, b)
-    elif isinstance(one, Disk) and isinstance(other, Disk) and one.folder and other.folder:
+    elif isinstance(one, DiskStoreChoice) and isinstance(other, DiskStoreChoice) and one.folder and other.folder:
         names, shared = (one.name, other.name), overlap(one.folder, other.folder)
     else:
         return

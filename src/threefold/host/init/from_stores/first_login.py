@@ -8,7 +8,7 @@ from contextlib import suppress
 from psycopg.conninfo import make_conninfo
 
 from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import Access, ExistingPrimary
+from threefold.host.init.existing_primary import ExistingPrimary, RoleAccess
 from threefold.host.init.from_stores.successor import ROLE_PASSWORD, change_dsn, follows_attack, is_recovered
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.protect.primary.active_site import APPLICATION_NAME
@@ -19,7 +19,7 @@ _OTHER_ROLES = (REPLICATION_USER, f"{REPLICATION_USER}_dr")
 
 
 async def first_login(
-    home: Home, primary: ExistingPrimary, access: Access, administrator: Administrator | None
+    home: Home, primary: ExistingPrimary, access: RoleAccess, administrator: Administrator | None
 ) -> tuple[Home, ExistingPrimary]:
     """Give the role the folder's password, or choose another role. Returns the folder and the primary to go on with.
 
@@ -55,7 +55,9 @@ async def first_login(
     )
 
 
-async def _standbys(primary: ExistingPrimary, access: Access, administrator: Administrator | None) -> frozenset[str]:
+async def _standbys(
+    primary: ExistingPrimary, access: RoleAccess, administrator: Administrator | None
+) -> frozenset[str]:
     if administrator is not None:
         return await administrator.streaming_standbys(primary)
     with suppress(ThreefoldError):

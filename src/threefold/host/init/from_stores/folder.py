@@ -16,8 +16,8 @@ from pydantic import ValidationError
 
 from threefold.host.init.create import BUCKET, building, store_ports, write_secret
 from threefold.host.init.from_stores.members import Member
-from threefold.host.init.from_stores.reading import Reading
-from threefold.host.init.from_stores.review import Held, review, whole_table
+from threefold.host.init.from_stores.reading import StoredSystem
+from threefold.host.init.from_stores.review import HeldSettings, review, whole_table
 from threefold.host.init.from_stores.successor import MARK_TEXT
 from threefold.host.serving.settings_keeper import OWN_SECRETS
 from threefold.kernel import local_files
@@ -50,13 +50,13 @@ class Draft:
     """The new folder before it is written. ``files``: the content of its private files, by their paths in it."""
 
     tables: Tables
-    held: list[Held]
+    held: list[HeldSettings]
     files: dict[str, str] = field(repr=False)
     owns_primary: bool = False
 
 
 def draft_of(
-    folder: Path, reading: Reading, members: Sequence[Member], *, port: int | None = None, served: bool = False
+    folder: Path, reading: StoredSystem, members: Sequence[Member], *, port: int | None = None, served: bool = False
 ) -> Draft:
     """Decide the folder's content. ``served``: disks keep the ports at which they are served now. Raises BadInput."""
     stored = reading.settings
@@ -103,7 +103,7 @@ def _was_disk(member: Member) -> bool:
     return bool(member.table.get("provider") == f"own-{member.name}")
 
 
-def _describe_system(tables: Tables, reading: Reading, *, owns_primary: bool) -> None:
+def _describe_system(tables: Tables, reading: StoredSystem, *, owns_primary: bool) -> None:
     """Set [system]. After a fail-over, the site that was active last takes the first site's place."""
     system, promotion = tables["system"], reading.promotion
     if system.get("data_dir") == local_files.PRIMARY and not owns_primary:
@@ -203,7 +203,7 @@ def store_table(member: Member, certificates: Mapping[str, str], files: dict[str
     return table | _key_references(name, files, *keys)
 
 
-def _invalid_sections(tables: Tables, held: Sequence[Held]) -> list[Held]:
+def _invalid_sections(tables: Tables, held: Sequence[HeldSettings]) -> list[HeldSettings]:
     """Find the sections that this version refuses, such as those of a newer one. They must not prevent a recovery."""
     try:
         Settings(**parse_toml(to_text(tables, {path for each in held for path in each.paths}), "the stored settings"))
@@ -213,7 +213,7 @@ def _invalid_sections(tables: Tables, held: Sequence[Held]) -> list[Held]:
     return []
 
 
-def write_folder(folder: Path, draft: Draft, switched_off: Collection[Held]) -> Settings:
+def write_folder(folder: Path, draft: Draft, switched_off: Collection[HeldSettings]) -> Settings:
     """Create the folder, or nothing. Raises BadInput."""
     with building(folder, None) as new:
         for path, content in draft.files.items():

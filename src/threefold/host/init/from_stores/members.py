@@ -13,7 +13,7 @@ from itertools import combinations
 
 from threefold.host.init.create import STORES
 from threefold.host.init.from_stores.given import GivenStore
-from threefold.host.init.from_stores.reading import Reading
+from threefold.host.init.from_stores.reading import StoredSystem
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.sections.toml_tables import Tables
@@ -42,7 +42,7 @@ class Member:
         return self.answers or self.given.secret is not None or "secret_access_key" not in self.table
 
 
-def members_of(given: Sequence[GivenStore], reading: Reading) -> list[Member]:
+def members_of(given: Sequence[GivenStore], reading: StoredSystem) -> list[Member]:
     """List the system's stores. A given store that is not among them is left out. Raises BadInput, Refused."""
     _check_formats(given, reading.formats)
     tables, incarnations = _tables(given, reading), reading.settings.incarnations
@@ -110,7 +110,7 @@ def _check_formats(given: Sequence[GivenStore], formats: Mapping[str, Format]) -
             )
 
 
-def _tables(given: Sequence[GivenStore], reading: Reading) -> list[Tables]:
+def _tables(given: Sequence[GivenStore], reading: StoredSystem) -> list[Tables]:
     """The stored [[store]] tables, or tables with only a name where the settings are missing or older than the log."""
     stored = {each["name"]: each for each in reading.settings.tables.get("store", ())}
     now = reading.membership

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.host.init.from_stores.review import FILE_KEYS, Held, leaves_of, review
+from threefold.host.init.from_stores.review import FILE_KEYS, HeldSettings, leaves_of, review
 from threefold.host.init.from_stores.successor import at_server_of
 from threefold.host.init.settings_change import change_settings
 from threefold.host.init.unattended import URL_KEYS
@@ -83,7 +83,7 @@ class Secret:
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class WaitingSettings:
     """Settings that work only with all their ``secrets``.
 
     ``off``: the keys and tables to switch on. ``values``: their other keys, which say where the secrets will go.
@@ -98,7 +98,7 @@ class Waiting:
         return (self.off[0] if self.off else self.secrets[0].path)[0] == "alerts"
 
 
-def waiting_settings(config: Path) -> list[Waiting]:
+def waiting_settings(config: Path) -> list[WaitingSettings]:
     """List what waits for a secret, and the receivers and the source that wait only for consent. Raises BadInput."""
     settings = load(config)
     text = text_file.read_text(config)
@@ -110,14 +110,14 @@ def waiting_settings(config: Path) -> list[Waiting]:
     return [each for each in found if each.secrets or each.is_for_alerts or ("source",) in each.off]
 
 
-def give(config: Path, waiting: Waiting, contents: Mapping[Secret, str]) -> None:
+def give(config: Path, waiting: WaitingSettings, contents: Mapping[Secret, str]) -> None:
     """Store the secrets, and switch their settings on. Raises BadInput."""
     references = {each.path: each.file if each.path[-1] in FILE_KEYS else f"file:{each.file}" for each in contents}
     text = switched_on(text_file.read_text(config), waiting.off, {**waiting.values, **references})
     change_settings(config, text, {secret.file: content for secret, content in contents.items()})
 
 
-def _waiting(held: Held, tables: Any, settings: Settings) -> Waiting | None:
+def _waiting(held: HeldSettings, tables: Any, settings: Settings) -> WaitingSettings | None:
     """Describe a group that is switched off. Returns None if secrets cannot complete it."""
     keys = dict(leaf for path in held.paths for leaf in leaves_of(path, reduce(getitem, path, tables)))
     values = {path: value for path, value in keys.items() if not is_asked_for(path, value)}
@@ -128,7 +128,7 @@ def _waiting(held: Held, tables: Any, settings: Settings) -> Waiting | None:
     except psycopg.Error:
         return None
     secrets = tuple(Secret(path, local_files.secret_file(_name(path))) for path in keys if path not in values)
-    return Waiting(secrets, held.paths, values)
+    return WaitingSettings(secrets, held.paths, values)
 
 
 def is_asked_for(path: KeyPath, value: object) -> bool:
@@ -137,12 +137,12 @@ def is_asked_for(path: KeyPath, value: object) -> bool:
     return is_reference or path[-1] in FILE_KEYS or (value == WITHHELD and path[-1] in URL_KEYS)
 
 
-def _without_files(settings: Settings) -> Iterator[Waiting]:
+def _without_files(settings: Settings) -> Iterator[WaitingSettings]:
     """Find the secrets of settings that were copied without all of secrets/."""
     for path, value in leaves_of((), settings.model_dump(include={"alerts": True, "records": {"password"}})):
         reference = re.fullmatch(r"file:(secrets/[\w.-]+)", str(value))
         if reference and _is_absent(settings.folder / reference[1]):
-            yield Waiting((Secret(path, reference[1]),), (), {})
+            yield WaitingSettings((Secret(path, reference[1]),), (), {})
 
 
 def _is_absent(file: Path) -> bool:

@@ -156,7 +156,7 @@ class Promotion:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class StoredSystem:
     """What the stores say about a system, from which its folder can be set up again.
 
     ``settings.number`` is 0 if the stores have no settings: the tables are then made from the log. ``formats`` covers
@@ -175,7 +175,9 @@ class Reading:
     warnings: tuple[str, ...]
 
 
-async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[], Opener], clock: Clock) -> Reading:
+async def read_system(
+    given: Sequence[GivenStore], name: str, opener: Callable[[], Opener], clock: Clock
+) -> StoredSystem:
     """Open the keys with the passphrase or the shares, and read the system. Raises ThreefoldError."""
     async with AsyncExitStack() as closing:
         opened = _opened([each for each in given if not each.lacks_key], name, closing)
@@ -193,7 +195,7 @@ async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[
         sources = {} if newest.settings else await _sources(stores, keyring, clock, warnings)
         settings = newest.settings or StoredSettings(name, await _tables_of_log(vault, sources))
         bodies = await asyncio.gather(*(store.read(object_keys.FORMAT) for store in stores.values()))
-        return Reading(
+        return StoredSystem(
             keyring,
             settings,
             classify_stores(dict(zip(stores, bodies, strict=True))).members,
@@ -206,7 +208,7 @@ async def read_system(given: Sequence[GivenStore], name: str, opener: Callable[[
         )
 
 
-async def with_last_switch(reading: Reading, voters: Sequence[GivenStore], clock: Clock) -> Reading:
+async def with_last_switch(reading: StoredSystem, voters: Sequence[GivenStore], clock: Clock) -> StoredSystem:
     """Add the last fail-over, and the paths of the files at its site.
 
     ``voters``: the given stores that vote today. A store that was replaced knows no later switch.
@@ -266,7 +268,7 @@ async def _membership(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Me
 
 
 async def _promotion(
-    stores: Mapping[str, ObjectStore], reading: Reading, clock: Clock, warnings: list[str]
+    stores: Mapping[str, ObjectStore], reading: StoredSystem, clock: Clock, warnings: list[str]
 ) -> Promotion | None:
     """Read the last fail-over. Adds a warning if there may have been one: its journal needs two stores."""
     listings = await asyncio.gather(*(store.list("switches", limit=1) for store in stores.values()))

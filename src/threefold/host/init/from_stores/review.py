@@ -89,7 +89,7 @@ _PLAIN_VALUES: Final = {"standby": ("cold",), "policy": ("confirm", "manual")}
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class HeldSettings:
     """Keys that are switched off together. ``lacks``: the secrets and files that must be given again first.
 
     ``may_use``: a person's consent is enough to switch them on. It is not for what belongs to the old machines.
@@ -113,13 +113,13 @@ class Held:
         return first[0] in {"drill", "files", "source"} or first in {("crm",), ("recovery", "binaries")}
 
 
-def review(tables: Tables, folder: Path, own_secrets: Mapping[str, str]) -> list[Held]:
+def review(tables: Tables, folder: Path, own_secrets: Mapping[str, str]) -> list[HeldSettings]:
     """List what stays switched off. ``folder``: the new one. ``own_secrets``: the files that its secrets/ will have."""
     return list(_Review(folder, {local_files.secret_reference(name) for name in own_secrets}).sections(tables))
 
 
-def whole_table(path: KeyPath, table: object, why: str) -> Held:
-    return Held((path,), tuple(_lines(path, table)), why)
+def whole_table(path: KeyPath, table: object, why: str) -> HeldSettings:
+    return HeldSettings((path,), tuple(_lines(path, table)), why)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ class _Review:
     folder: Path
     present: set[str]  # references to secrets that came from the stores
 
-    def sections(self, tables: Tables) -> Iterator[Held]:
+    def sections(self, tables: Tables) -> Iterator[HeldSettings]:
         for name, value in tables.items():
             if name in {"keys", "store"}:
                 continue
@@ -142,7 +142,7 @@ class _Review:
         for number, plan in enumerate(tables.get("drill", {}).get("plan", ())):
             yield from self._table(("drill", "plan", number), plan)
 
-    def _files(self, path: KeyPath, table: Tables) -> Iterator[Held]:
+    def _files(self, path: KeyPath, table: Tables) -> Iterator[HeldSettings]:
         place = str(table.get("path", ""))
         if "://" in place:
             yield self._held({path: table}, _SENDS)
@@ -153,7 +153,7 @@ class _Review:
         else:
             yield from self._table(path, table)
 
-    def _table(self, path: KeyPath, table: Tables) -> Iterator[Held]:
+    def _table(self, path: KeyPath, table: Tables) -> Iterator[HeldSettings]:
         kind = ".".join(each for each in path if isinstance(each, str))
         left = dict(table)
         for keys, why in GROUPS.get(kind, {}).items():
@@ -180,12 +180,12 @@ class _Review:
         }
         return tests[key]() if key in tests else text in self.present or text in _PLAIN_VALUES.get(key, ())
 
-    def _held(self, values: Mapping[KeyPath, Any], why: str) -> Held:
+    def _held(self, values: Mapping[KeyPath, Any], why: str) -> HeldSettings:
         leaves = [leaf for path, value in values.items() for leaf in leaves_of(path, value)]
         lacks = tuple(dotted(path) for path, value in leaves if self._lacks(str(path[-1]), value))
         may_use = not lacks and why not in {_OLD_PLACE, _UNKNOWN} and "second site" not in why
         lines = tuple(line for path, value in values.items() for line in _lines(path, value))
-        return Held(tuple(values), lines, why, lacks, may_use)
+        return HeldSettings(tuple(values), lines, why, lacks, may_use)
 
     def _lacks(self, key: str, value: Any) -> bool:
         """Whether the value names a secret or a file that this machine does not have. No secret is read."""

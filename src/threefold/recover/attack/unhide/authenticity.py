@@ -95,19 +95,19 @@ def _verify_wrapped_key(key: str, body: bytes, keyring: Keyring) -> None:
 
 
 @dataclass(slots=True)
-class Identity:
+class LogIdentity:
     """What one store says about its log, in all versions. Nothing of it is authenticated yet."""
 
     formats: list[Format] = field(default_factory=list)
     wrapped: dict[bytes, Version] = field(default_factory=dict)  # each well-formed body, with its oldest version
 
 
-async def read_identity(bucket: BucketVersions, since: datetime | None) -> Identity:
+async def read_identity(bucket: BucketVersions, since: datetime | None) -> LogIdentity:
     """Read the versions of a store's format object and wrapped keys, which say whose log the store holds.
 
     Raises NoVersions or Unavailable.
     """
-    found = Identity()
+    found = LogIdentity()
     histories = [await bucket.history(object_keys.FORMAT), *(await bucket.folder(f"{object_keys.WRAPPED}/")).histories]
     async for version, body in _readable(bucket, _small_versions(histories, since)):
         if version.key == object_keys.FORMAT:
@@ -119,7 +119,7 @@ async def read_identity(bucket: BucketVersions, since: datetime | None) -> Ident
     return found
 
 
-async def open_keyring(identities: Sequence[Identity], opener: Opener) -> Keyring:
+async def open_keyring(identities: Sequence[LogIdentity], opener: Opener) -> Keyring:
     """Return the master keys of all versions of wrapped keys that ``opener`` opens.
 
     The oldest are tried first, because those of an attacker are newer. Raises WrongOpener, NotFound or Refused.
@@ -145,7 +145,7 @@ async def open_keyring(identities: Sequence[Identity], opener: Opener) -> Keyrin
     )
 
 
-def require_log(identities: Sequence[Identity]) -> None:
+def require_log(identities: Sequence[LogIdentity]) -> None:
     """Check that a store has or had a log at this prefix. Raises NotFound."""
     if not any(each.formats or each.wrapped for each in identities):
         raise NotFound(
@@ -154,7 +154,7 @@ def require_log(identities: Sequence[Identity]) -> None:
         )
 
 
-def require_own_keyring(identities: Sequence[Identity], keyring: Keyring) -> None:
+def require_own_keyring(identities: Sequence[LogIdentity], keyring: Keyring) -> None:
     """Check that a format object or a wrapped key names the first master key. Raises BadInput."""
     named = {form.key_id for each in identities for form in each.formats}
     named |= {wrapped_keys.describe(body).keys[0] for each in identities for body in each.wrapped}
@@ -165,7 +165,9 @@ def require_own_keyring(identities: Sequence[Identity], keyring: Keyring) -> Non
         )
 
 
-async def require_one_log(bucket: BucketVersions, identity: Identity, keyring: Keyring, since: datetime | None) -> None:
+async def require_one_log(
+    bucket: BucketVersions, identity: LogIdentity, keyring: Keyring, since: datetime | None
+) -> None:
     """Check that the versions are not those of two logs with one master key, of which the older would win.
 
     Format objects that name two logs prove nothing, because an attacker can write one. Raises Refused, Unavailable.

@@ -26,7 +26,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
 from threefold.recover.attack.unhide import authenticity, rules
-from threefold.recover.attack.unhide.authenticity import Identity, format_in, header_in, segment_header
+from threefold.recover.attack.unhide.authenticity import LogIdentity, format_in, header_in, segment_header
 from threefold.recover.attack.unhide.key_repair import KeyRepair, StoreOutcome
 from threefold.recover.attack.unhide.rules import Authentic, contents, is_untouched, was_deleted
 from threefold.recover.attack.unhide.signs import LAST_RUN
@@ -62,7 +62,7 @@ class StorePass:
     def __init__(
         self,
         bucket: BucketVersions,
-        identity: Identity,
+        identity: LogIdentity,
         keyring: Keyring,
         progress: Progress,
         *,
@@ -364,7 +364,7 @@ class StorePass:
             await self._keys.each([history], partial(self._keys.show, oldest))
 
 
-def _may_lack_keys(identity: Identity, keyring: Keyring, since: datetime | None) -> bool:
+def _may_lack_keys(identity: LogIdentity, keyring: Keyring, since: datetime | None) -> bool:
     """Decide whether a wrapped key of this system names a newer master key than ``keyring`` has.
 
     If the time of the attack is known (``since``), only wrapped keys from before it count.
@@ -383,7 +383,7 @@ class Unhide:
         self._configs = configs
         self._since = since
         self._outcomes = {config.name: StoreOutcome(config.name) for config in configs}
-        self._found: dict[BucketVersions, Identity] = {}
+        self._found: dict[BucketVersions, LogIdentity] = {}
 
     async def find(self) -> None:
         """Read the versions of the format objects and the wrapped keys. Raises BadInput."""
