@@ -12,7 +12,7 @@ from urllib.parse import parse_qs, unquote
 from threefold.cli.main import run
 from threefold.storage.server.app import App
 from threefold.storage.server.engine import Engine
-from threefold.storage.server.messages import Request
+from threefold.storage.server.http import Request
 
 
 def _describe(request: Request) -> str:

@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.resources import compute_threads
 
 T = TypeVar("T")
 _Sizes = tuple[str, list[tuple[str, int]]]  # a folder, and the names and sizes of its files

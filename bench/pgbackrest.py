@@ -27,7 +27,7 @@ from bench.child import ProcessResult, run
 from bench.rig import Rig
 from threefold.host.init.create import BUCKET
 from threefold.kernel.errors import NotFound
-from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.resources import compute_threads
 from threefold.postgres.binaries import find_binaries
 
 MAJOR: Final = 15  # Debian 12's own build, as an administrator would install it

@@ -14,7 +14,7 @@ from pathlib import Path
 from threading import Event
 from typing import Final
 
-from threefold.kernel.machine.cgroups import cgroup_folders
+from threefold.kernel.machine.resources import cgroup_folders
 
 _SAMPLE_INTERVAL_S: Final = 0.2
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")

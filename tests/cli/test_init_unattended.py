@@ -13,7 +13,7 @@ from tests.support.monitoring.phones import GOTIFY_TOKEN, ntfy, published, push_
 from tests.support.monitoring.receivers import mail_server, webhook
 from tests.support.plain_output import assert_plain
 from tests.support.ports import free_port
-from threefold.cli.alerts import apply
+from threefold.cli.alerts import change
 from threefold.cli.main import make_app
 from threefold.health.alerts.alerts_wiring import connection_tests
 from threefold.host.init.settings_change import set_receivers
@@ -21,7 +21,7 @@ from threefold.host.init.unattended import Unattended
 from threefold.host.systemd.roles import Role
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.settings.sections.sections import load
-from threefold.settings.sections.storable import storable_tables
+from threefold.settings.stored_settings import storable_tables
 
 
 def init(folder: Path, *options: str) -> dict:
@@ -112,9 +112,9 @@ def test_a_receiver_and_a_heartbeat_are_added_later(tmp_path: Path, monkeypatch)
 def test_services_are_restarted_for_a_new_receiver(tmp_path, monkeypatch, role, address, code, restarts, words) -> None:
     init(folder := tmp_path / "dr")
     as_root = Mock(return_value=["sh", "-c", f"exit {code}"])
-    monkeypatch.setattr(apply, "as_root", as_root)
-    monkeypatch.setattr(apply, "running_services", lambda _: ["a unit"])
-    monkeypatch.setattr(apply, "units_of", lambda _: [Mock(role=role)])
+    monkeypatch.setattr(change, "as_root", as_root)
+    monkeypatch.setattr(change, "running_services", lambda _: ["a unit"])
+    monkeypatch.setattr(change, "units_of", lambda _: [Mock(role=role)])
     with webhook() as monitor:
         monkeypatch.setenv("MONITOR", monitor.url)
         assert words in alerts(folder / "threefold.toml", "set", "--heartbeat", address or monitor.url)
@@ -125,11 +125,11 @@ def test_nothing_is_restarted_beside_a_spool_or_while_the_guard_confirms(tmp_pat
     init(tmp_path / "dr")
     settings = load(tmp_path / "dr/threefold.toml")
     spool = settings.failover.model_copy(update={"without_quorum": "spool"})
-    assert apply._may_interrupt(settings.model_copy(update={"failover": spool}), {Role.PROTECT})
-    assert not apply._may_interrupt(settings, {Role.PROTECT})
+    assert change._may_interrupt(settings.model_copy(update={"failover": spool}), {Role.PROTECT})
+    assert not change._may_interrupt(settings, {Role.PROTECT})
     (settings.folder / "guard").mkdir(exist_ok=True)
-    apply.guard_files(settings).set_going_on("limit")
-    assert apply._may_interrupt(settings, {Role.PROTECT})
+    change.guard_files(settings).set_going_on("limit")
+    assert change._may_interrupt(settings, {Role.PROTECT})
 
 
 @pytest.mark.slow

@@ -20,8 +20,8 @@ from threefold.host.init.from_stores.successor import has_source
 from threefold.host.init.settings_change import set_receivers, store_secret
 from threefold.host.init.unattended import Unattended
 from threefold.settings.sections.sections import load
-from threefold.settings.sections.storable import WITHHELD
 from threefold.settings.sections.toml_tables import to_text, with_keys_switched_on
+from threefold.settings.stored_settings import WITHHELD
 
 BEAT = "http://127.0.0.1:1/beat"
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from threefold.kernel.machine.cores import compute_threads
-from threefold.kernel.machine.memory import free_memory_bytes, memory_bytes
+from threefold.kernel.machine.resources import compute_threads, free_memory_bytes, memory_bytes
 
 _BURST = """
 import time, psutil

@@ -9,10 +9,9 @@ from pathlib import Path
 import pytest
 
 from threefold.host.init.create import new_passphrase
-from threefold.kernel.crypto import passphrases, shares, wrapped_keys
+from threefold.kernel.crypto import shares, wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.passphrases import printed_form, spellings
-from threefold.kernel.crypto.wrapped_keys import Passphrase
+from threefold.kernel.crypto.wrapped_keys import Passphrase, printed_form, spellings
 from threefold.kernel.errors import BadInput
 from threefold.settings import master_keys
 
@@ -81,13 +80,13 @@ def test_a_passphrase_file_unwraps_the_key(tmp_path: Path) -> None:
 
 
 def test_a_typing_error_is_located_without_showing_the_passphrase() -> None:
-    assert passphrases.likely_typing_error("4d6e2-6d3g8-z4atv-kkq6-tfthe-d3qrn") == "group 4 has 4 characters, not 5"
+    assert wrapped_keys.likely_typing_error("4d6e2-6d3g8-z4atv-kkq6-tfthe-d3qrn") == "group 4 has 4 characters, not 5"
     assert (
-        passphrases.likely_typing_error("4d6e2-6d3g8-z4atv-kkq6f-tfthe")
+        wrapped_keys.likely_typing_error("4d6e2-6d3g8-z4atv-kkq6f-tfthe")
         == "a passphrase from `threefold init` has 6 groups, this one has 5"
     )
-    assert "group 2 has an invalid character" in passphrases.likely_typing_error(PRINTED.replace("6d3g8", "6d3g0"))
-    assert passphrases.likely_typing_error("correct horse battery") == passphrases.likely_typing_error(PRINTED) == ""
+    assert "group 2 has an invalid character" in wrapped_keys.likely_typing_error(PRINTED.replace("6d3g8", "6d3g0"))
+    assert wrapped_keys.likely_typing_error("correct horse battery") == wrapped_keys.likely_typing_error(PRINTED) == ""
 
 
 def columns(count: int) -> str:
@@ -163,7 +162,7 @@ def test_every_word_of_a_users_own_passphrase_protects_the_key() -> None:
     ],
 )
 def test_a_new_passphrase_opens_as_it_was_given(given: str, used: str) -> None:
-    assert passphrases.form_to_wrap(given) == used
+    assert wrapped_keys.form_to_wrap(given) == used
     assert used in spellings(given)
 
 

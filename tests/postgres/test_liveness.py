@@ -10,7 +10,7 @@ from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.postgres.suspended import suspended
 from threefold.kernel.errors import Unavailable
 from threefold.postgres import liveness
-from threefold.postgres.replication.backup_events import BackupEvent
+from threefold.postgres.replication.base_backup import BackupEvent
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 

@@ -29,9 +29,8 @@ from threefold.recover.folder.marker import MARKER, editing_marker
 from threefold.recover.plan.targets import Immediate, Latest
 from threefold.recover.reuse.outdated import has_gone_on
 from threefold.recover.verification.verify import VerifyReport, costs_recovery, store_of, verify_set
-from threefold.storage.files.choice import Moment
+from threefold.storage.files.choice import Moment, moment_json
 from threefold.storage.files.compaction import compact
-from threefold.storage.files.moment_format import moment_json
 from threefold.storage.files.set_stores import stored_sets
 
 DOCS: dict[bytes, Content] = {b"": FOLDER, b"a": b"first", b"b": b"second"}

@@ -27,8 +27,7 @@ from threefold.recover.files import set_restore
 from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
 from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.marker import MARKER
-from threefold.storage.files.choice import Moment
-from threefold.storage.files.moment_format import moment_json
+from threefold.storage.files.choice import Moment, moment_json
 from threefold.storage.files.set_stores import SetStores
 
 MIB = 2**20

@@ -28,9 +28,8 @@ from threefold.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse,
 from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.marker import MARKER
 from threefold.recover.plan.targets import Latest
-from threefold.storage.files.choice import Moment
+from threefold.storage.files.choice import Moment, moment_json
 from threefold.storage.files.compaction import compact
-from threefold.storage.files.moment_format import moment_json
 from threefold.storage.files.set_stores import SetStores, stored_sets
 
 FOLDERS: dict[bytes, Content] = {b"": FOLDER, b"empty": FOLDER, b"in": FOLDER}

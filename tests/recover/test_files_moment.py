@@ -15,8 +15,7 @@ from threefold.recover.files.files_moment import moment_of
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Immediate, Latest, Position, Target, Time
 from threefold.recover.wal.stop_point import StopPoint
-from threefold.storage.files.choice import Moment
-from threefold.storage.files.moment_format import moment_json, parse_moment
+from threefold.storage.files.choice import Moment, moment_json, parse_moment
 
 STOPPED = datetime(2026, 11, 22, 10, tzinfo=UTC)
 COMMIT, LATER = STOPPED + timedelta(minutes=1), STOPPED + timedelta(minutes=2)

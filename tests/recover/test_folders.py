@@ -39,7 +39,7 @@ from threefold.recover.run import recover
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.recover.snapshot.preparation import Preparation
 from threefold.recover.wal.wal_files import BackgroundWal
-from threefold.storage.files.moment_format import parse_moment
+from threefold.storage.files.choice import parse_moment
 
 INSERT = "INSERT INTO customer (name, note) VALUES ('one', 'x')"
 

@@ -15,7 +15,7 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
-from threefold.postgres.wal.chosen_end import CHOSEN_END, chosen_ends
+from threefold.postgres.wal.timeline import CHOSEN_END, chosen_ends
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Tool
 from threefold.protect.production.recovery_marks import recoveries_in
 from threefold.recover.conf_files.overrides import PROMOTED

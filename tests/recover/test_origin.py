@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from tests.support.postgres.cluster import cluster
 from tests.support.sites.recovery import CLOCK, KEYRING, read_file_log, recover_server, snapshot, three_stores
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.chosen_end import chosen_ends
+from threefold.postgres.wal.timeline import chosen_ends
 from threefold.protect.production.origin import origin_of
 from threefold.protect.production.stored_chain import StoredChain
 from threefold.protect.production.succession import Cause, Succession

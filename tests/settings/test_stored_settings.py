@@ -20,8 +20,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput
 from threefold.recover.before.find_systems import _scan
 from threefold.settings.sections.sections import load
-from threefold.settings.sections.storable import WITHHELD
-from threefold.settings.stored_settings import StoredSettings, put_settings, read_newest
+from threefold.settings.stored_settings import WITHHELD, StoredSettings, put_settings, read_newest
 
 KEYRING = Keyring(b"k" * 32)
 KEY_ID, SECRET = "AKIA0123456789ABCDEF", "wJalr/K7MDENG+bPxRfiCYEXAMPLE"

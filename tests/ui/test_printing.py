@@ -8,13 +8,11 @@ from io import BytesIO
 import pytest
 from pypdf import PdfReader
 
-from threefold.ui.printing import bidi
+from threefold.ui.printing import typesetter as bidi
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
-from threefold.ui.printing.fonts import Fonts, system_fonts
 from threefold.ui.printing.html import to_html
-from threefold.ui.printing.pdf import to_pdf
-from threefold.ui.printing.pdf_layout import BOTTOM, MARGIN, PAGE_HEIGHT, WIDTH, lay_out
-from threefold.ui.printing.typesetter import Typesetter
+from threefold.ui.printing.pdf import BOTTOM, MARGIN, PAGE_HEIGHT, WIDTH, lay_out, to_pdf
+from threefold.ui.printing.typesetter import Fonts, Typesetter, system_fonts
 
 MARKUP = '<b>x</b> <img src="/etc/hostname"> &amp; (a\\b) <font'
 needs_dejavu = pytest.mark.skipif(not system_fonts().glyph("ب", False), reason="needs fonts-dejavu-core")

@@ -60,7 +60,7 @@ class UnusableSlot(Refused):
 
 
 class SlotInUse(Unavailable):
-    """Another connection streams from the slot. Its client may no longer exist (walsender.py)."""
+    """Another connection streams from the slot. Its client may no longer exist (replication/slots.py)."""
 
 
 def of_connection(error: psycopg.Error) -> ThreefoldError:

@@ -12,9 +12,8 @@ from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.postgres.binaries import account
-from threefold.postgres.wal.chosen_end import CHOSEN_END
 from threefold.postgres.wal.record_search import WholeRecord
-from threefold.postgres.wal.timeline import History, parse_history
+from threefold.postgres.wal.timeline import CHOSEN_END, History, parse_history
 from threefold.protect.production.recovery_marks import recovery_mark
 from threefold.recover.conf_files.overrides import HISTORY_MARKS
 from threefold.recover.files.files_moment import moment_of
@@ -43,8 +42,7 @@ from threefold.recover.wal.feed import WalFeed, window_bytes
 from threefold.recover.wal.stop_point import StopPoint
 from threefold.recover.wal.timelines import restore_command
 from threefold.recover.wal.wal_files import BackgroundWal
-from threefold.storage.files.choice import Moment
-from threefold.storage.files.moment_format import moment_json
+from threefold.storage.files.choice import Moment, moment_json
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
 

@@ -1,33 +1,146 @@
-"""The copy of threefold.toml in the stores: its format, and how the newest one is found and the next one is written.
+"""The copy of threefold.toml in the stores: its content, its format, and how it is found and written.
 
     documents/configuration/{number}-{random}    JSON; a document like any other (storage/quorum/documents.py)
 
 Each change is a new document with a higher number. The object key is authenticated with the content, so a store can
 neither invent a document nor offer an old one under a new number. It can only hide documents. The reader therefore
 asks every store for its newest authentic one, takes the newest of these, and names each store that lacks it.
+
+The copy has the values of the file and the environment, without secrets.
+A holder of the master key and one store must not gain the other two. So the copy has references, and never what they
+refer to. It has no comments. A value that contains an access key all the same, such as a drill's command, is replaced
+by `WITHHELD`, and so is a value with a password in a URL, and the address of a phone.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
-from collections.abc import Mapping
+from base64 import b64encode, urlsafe_b64encode
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields, replace
+from pathlib import Path
 from typing import Any, Final
+from urllib.parse import unquote
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from pydantic_settings import EnvSettingsSource
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged
+from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.settings.sections.alerts import REFERENCE_PREFIXES
+from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.toml_tables import Tables, with_keys_switched_on
 from threefold.storage.quorum.documents import StoredDocuments, open_document
 from threefold.storage.quorum.object_keys import DOCUMENTS
-from threefold.storage.stores.patience import line_timeout
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_keys
+from threefold.storage.stores.transfer import line_timeout
+
+WITHHELD: Final = "(not stored: it contains a secret)"
+_DSN_SECRETS: Final = ("password", "secret", "scram_")  # parts of the names of libpq's keywords
+_SECRET_VARIABLES: Final = re.compile(r"THREEFOLD_PASSPHRASE|(AWS|AZURE|GOOGLE)_.*(KEY|KEY_ID|SECRET|TOKEN)")
+_LOGIN_IN_URL: Final = re.compile(r"://[^/@\s]*:[^/@\s]*@")
+_QUOTING: Final = re.compile(r"""[\s\\'"]""")
+# A shorter key id is a name such as "backup", which other values contain by chance. It opens nothing by itself.
+_MIN_KEY_ID: Final = 16
+_MIN_SECRET: Final = 4
 
 KIND: Final = "configuration"
 _KEY: Final = re.compile(rf"{DOCUMENTS}/{KIND}/([0-9]{{10}})-[0-9a-f]{{8}}")
 _MAX_TRIED: Final = 32  # for each store; one store can offer any number of forged objects
 _TIMEOUT_S: Final = 20.0
+
+
+def storable_tables(text: str, settings: Settings, secrets: Collection[str]) -> Tables:
+    """The tables of the file's ``text`` with the environment's values, and without any of ``secrets``."""
+    tables = _merged(with_keys_switched_on(text), EnvSettingsSource(Settings)())
+    tables = json.loads(json.dumps({name: each for name, each in tables.items() if name != "folder"}, default=str))
+    for files in tables.get("files", ()):
+        if "://" not in (path := files.get("path", "")) and path:
+            files["path"] = str(settings.path(Path(path)))  # the new folder is somewhere else
+    spellings = {spelling for secret in secrets for spelling in _spellings(secret)}
+    return dict(_without_secrets(tables, "", spellings))
+
+
+def without_access_keys(text: str, settings: Settings) -> str:
+    """Return the text, or `WITHHELD` if it contains an access key. Raises BadInput, Refused."""
+    spellings = {spelling for secret in secrets_of(settings) for spelling in _spellings(secret)}
+    return WITHHELD if _has_secret(text, spellings) else text
+
+
+def secrets_of(settings: Settings) -> set[str]:
+    """Read the access keys of the stores and buckets, and those of the environment. Raises BadInput, Refused."""
+    found = {value for name, value in os.environ.items() if _SECRET_VARIABLES.fullmatch(name)}
+    for store in settings.store:
+        found |= _keys(settings, store.url, store.access_key_id, store.secret)
+        found |= _keys(settings, store.url, None, store.key_passphrase)
+    for files in settings.files:
+        with suppress(ThreefoldError):  # only the host of its agent needs them
+            found |= _keys(settings, files.path, files.access_key_id, files.secret_access_key)
+    return {each for each in found if len(each) >= _MIN_SECRET}
+
+
+def _keys(settings: Settings, url: str, key_id: str | None, secret: str | None) -> set[str]:
+    if secret is None or not settings.secret_bytes(secret).strip():
+        return set()
+    found = {text := settings.secret(secret)}
+    with suppress(ValueError, TypeError, KeyError, AttributeError):  # a service account of Google
+        found |= {line for line in json.loads(text)["private_key"].splitlines() if len(line) >= _MIN_KEY_ID}
+    # At Azure, the id is the storage account, which is a part of the address.
+    if key_id and not url.startswith("az:") and len(text := settings.secret(key_id)) >= _MIN_KEY_ID:
+        found.add(text)
+    return found
+
+
+def _spellings(secret: str) -> Iterator[str]:
+    """The secret as it is, in hexadecimal, and as a part of base64 text, such as an Authorization header."""
+    data = secret.encode(errors="replace")
+    yield from filter(None, (_QUOTING.sub("", secret), data.hex(), data.hex().upper()))
+    for start in range(3):
+        whole_groups = data[start:][: (len(data) - start) // 3 * 3]
+        if len(whole_groups) >= 2 * 3:
+            yield from (b64encode(whole_groups).decode(), urlsafe_b64encode(whole_groups).decode())
+
+
+def _without_secrets(value: Any, key: str, spellings: Collection[str]) -> Any:
+    if isinstance(value, dict):
+        kept = {name: each for name, each in value.items() if each is not None and not _has_secret(name, spellings)}
+        return {name: _without_secrets(each, name, spellings) for name, each in kept.items()}
+    if isinstance(value, list):
+        return [_without_secrets(each, key, spellings) for each in value]
+    if not isinstance(value, str):
+        return value
+    if key == "phone" and not value.startswith(REFERENCE_PREFIXES):
+        return WITHHELD
+    text = _without_dsn_secrets(value) if key == "dsn" else value
+    return WITHHELD if _has_secret(text, spellings) or _LOGIN_IN_URL.search(text) else text
+
+
+def _has_secret(text: str, spellings: Collection[str]) -> bool:
+    forms = {_QUOTING.sub("", each) for each in (text, unquote(text), unquote(unquote(text)))}
+    return any(spelling in form for spelling in spellings for form in forms)
+
+
+def _without_dsn_secrets(dsn: str) -> str:
+    try:
+        parameters = conninfo_to_dict(dsn)
+    except psycopg.Error:
+        return WITHHELD
+    kept = {name: each for name, each in parameters.items() if not any(part in name for part in _DSN_SECRETS)}
+    return dsn if kept == parameters else make_conninfo("", **kept)
+
+
+def _merged(tables: Tables, overrides: Tables) -> Tables:
+    merged = dict(tables)
+    for key, value in overrides.items():
+        both_tables = isinstance(value, dict) and isinstance(merged.get(key), dict)
+        merged[key] = _merged(merged[key], value) if both_tables else value
+    return merged
 
 
 @dataclass(frozen=True, slots=True)

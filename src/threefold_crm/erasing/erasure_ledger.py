@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.disk.file_lock import wait_for_lock
-from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.request_context import Connection

@@ -13,8 +13,7 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.parsing.time_text import read_clock
-from threefold.kernel.parsing.zones import resolve_zone
+from threefold.kernel.parsing.time_text import read_clock, resolve_zone
 from threefold_crm.exchange import import_cells, import_phones, import_rules, ticket_columns, ticket_words, value_counts
 from threefold_crm.exchange.column_names import folded
 from threefold_crm.exchange.import_rules import RowError

@@ -14,8 +14,7 @@ from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Final
 
 from threefold.kernel.errors import BadInput
-from threefold.kernel.parsing.time_text import clean, read_clock, read_moment
-from threefold.kernel.parsing.zones import resolve_zone
+from threefold.kernel.parsing.time_text import clean, read_clock, read_moment, resolve_zone
 from threefold_crm.model.errors import InvalidValue
 
 END_OF_WORK: Final = time(17)  # the time of a day that is given without one

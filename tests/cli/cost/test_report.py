@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.table import Table
 
 from tests.support.storage.changing_database import DAY, changing_database
-from threefold.cli.cost.view import human
+from threefold.cli.cost.run import _report_lines
 from threefold.features.cost.measurements import Flow, Growth, Measurements
 from threefold.features.cost.measuring import _stored, priced_stores
 from threefold.features.cost.objectives import Objectives
@@ -60,7 +60,7 @@ def reported(home: Path, wanted: Objectives, read_bytes_s: float = 0.0, **flows:
 def shown(report: CostReport) -> str:
     """The report as a terminal shows it, with colours."""
     console = Console(file=io.StringIO(), width=200, force_terminal=True, color_system="standard")
-    for part in human(report):
+    for part in _report_lines(report):
         console.print(part)
     assert isinstance(console.file, io.StringIO)
     return console.file.getvalue()
@@ -88,7 +88,7 @@ def test_requests_are_billed_at_the_price_of_their_store(tmp_path: Path) -> None
     report = reported(tmp_path, Objectives(), S2=PUTS.times(9), S3=PUTS.times(9), S1=PUTS)
     assert facts(report)["year"]["requests"] == pytest.approx(5.0)
     purposes = next(
-        part for part in human(report) if isinstance(part, Table) and "Requests by purpose" in str(part.title)
+        part for part in _report_lines(report) if isinstance(part, Table) and "Requests by purpose" in str(part.title)
     )
     assert list(purposes.columns[-1].cells) == ["5.00"]
 

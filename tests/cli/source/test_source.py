@@ -11,7 +11,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.waiting import until
 from threefold.cli.source import run as source
-from threefold.cli.source import view as source_view
+from threefold.cli.source import run as source_view
 from threefold.features.managed_database.assessment import CopyCondition
 from threefold.features.managed_database.follower import CopyPromoted
 from threefold.features.managed_database.observation import CopyFacts

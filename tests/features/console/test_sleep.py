@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.forked import Forked
 from tests.support.waiting import HANG_S, until
-from threefold.cli.console.sleep import IDLE_S, UNVISITED_S, until_idle
+from threefold.cli.console.run import IDLE_S, UNVISITED_S, until_idle
 from threefold.features.console.jobs.launcher import Jobs
 from threefold.features.console.links import LOCK, Links, Role, last_url
 from threefold.features.console.state import Console

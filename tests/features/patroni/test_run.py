@@ -16,7 +16,7 @@ from tests.support.sites.catch_up import TOKEN, add_replica, begin_catch_up, cat
 from tests.support.sites.protect_process import VERB, Process, Site, site, until
 from tests.support.waiting import delay
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.chosen_end import CHOSEN_END
+from threefold.postgres.wal.timeline import CHOSEN_END
 
 MIB = 2**20
 FILL = "INSERT INTO saved SELECT repeat('x', 1000) FROM generate_series(1, %s)"

@@ -25,9 +25,9 @@ from threefold.recover.before.find_systems import search_store
 from threefold.settings.components import open_stores
 from threefold.settings.no_credentials import store_argument
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.storable import WITHHELD, secrets_of, storable_tables
 from threefold.settings.sections.toml_tables import to_text
 from threefold.settings.sftp_markers import declare_empty, mark_new_system
+from threefold.settings.stored_settings import WITHHELD, secrets_of, storable_tables
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import list_keys
 

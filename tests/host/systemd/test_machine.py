@@ -18,7 +18,7 @@ from threefold.host.up.leftovers import refuse_if_running
 from threefold.host.up.shutdown import names_folder
 from threefold.host.up.up_lock import hold_up_lock
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.resources import compute_threads
 from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.settings.home import Home
 

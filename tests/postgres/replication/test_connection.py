@@ -17,7 +17,7 @@ from tests.support.waiting import HANG_S, until
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres import server_errors
-from threefold.postgres.replication.backup_events import BackupEnded, BackupStarted, BackupTablespace
+from threefold.postgres.replication.base_backup import BackupEnded, BackupStarted, BackupTablespace
 from threefold.postgres.replication.connection import (
     ReplicationLink,
     StreamEnd,

@@ -6,7 +6,7 @@ from tests.support import ROOT
 
 # These files start other programs, which cannot be forked.
 OTHER_PROGRAMS = {
-    "threefold/cli/alerts/apply.py",
+    "threefold/cli/alerts/change.py",
     "threefold/cli/down/leave.py",
     "threefold/cli/service/package.py",
     "threefold/recover/machine/offer.py",

@@ -323,7 +323,7 @@ async def test_every_confirmed_commit_has_its_files(seed, tmp_path):
 @pytest.mark.parametrize("seed", sampled(range(500, 600), quick=0, slow=1))
 async def test_every_confirmed_commit_has_its_files_while_third_copies_are_held_back(seed, tmp_path, monkeypatch):
     monkeypatch.setattr("threefold.storage.stores.copies.SMALL_BYTES", 0)
-    monkeypatch.setattr("threefold.storage.line.speed.Speed.is_slow_for", lambda *_: True)
+    monkeypatch.setattr("threefold.storage.line.uplink.Speed.is_slow_for", lambda *_: True)
     monkeypatch.setattr("threefold.storage.line.sharing.Line._commits_wait", lambda *_: next(is_full))
     monkeypatch.setattr("threefold.storage.line.sharing._MEASURE_INTERVAL_S", 0.001)
     monkeypatch.setattr("threefold.storage.vault.uploads._CLOSE_S", 0)

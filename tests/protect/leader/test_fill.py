@@ -14,7 +14,7 @@ from threefold.protect.leader.fill import fill, fill_joined
 from threefold.protect.leader.fill_later import SecondLook
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules
-from threefold.storage.line.speed import Speed
+from threefold.storage.line.uplink import Speed
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.builder import SettledWal
 from threefold.storage.quorum.deferred_entries import first_deferred_key

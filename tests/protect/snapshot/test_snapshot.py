@@ -25,7 +25,7 @@ from tests.support.waiting import until
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.postgres.replication.backup_events import BackupEvent
+from threefold.postgres.replication.base_backup import BackupEvent
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.messages import ArchiveData
 from threefold.protect.snapshot.run import take_snapshot

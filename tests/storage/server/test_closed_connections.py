@@ -8,8 +8,7 @@ import weakref
 
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
-from threefold.storage.server.http import Connection, HttpServer
-from threefold.storage.server.messages import HttpResponse
+from threefold.storage.server.http import Connection, HttpResponse, HttpServer
 
 
 async def test_a_closed_connection_is_freed_without_a_collection() -> None:

@@ -19,9 +19,9 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.storage.server import disk
 from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.disk import NoNextFile
+from threefold.storage.server.http import Request
 from threefold.storage.server.journal_file import JournalFile
 from threefold.storage.server.journal_format import FileHeader, scan
-from threefold.storage.server.messages import Request
 from threefold.storage.server.s3 import S3Error
 from threefold.storage.server.sigv4 import Credentials, Verifier
 

@@ -25,7 +25,7 @@ from threefold.kernel.disk.bulk_file import BulkFile
 from threefold.kernel.errors import Refused
 from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.compaction import compact_oldest
-from threefold.storage.server.messages import Request
+from threefold.storage.server.http import Request
 from threefold.storage.server.s3 import Precondition, S3Error
 from threefold.storage.server.sigv4 import Credentials, Verifier
 

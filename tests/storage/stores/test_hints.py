@@ -9,7 +9,7 @@ import pytest
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores import hints
+from threefold.storage.stores import failures
 from threefold.storage.stores.failures import not_connected, of_status
 from threefold.storage.stores.opening import StoreConfig, open_store
 from threefold.storage.stores.probe import probe
@@ -75,7 +75,7 @@ def test_rate_limit_errors_are_recognised() -> None:
     ],
 )
 def test_certificate_errors_have_a_hint(problem: str, hint: str) -> None:
-    assert hint in hints.of_certificate(problem)[1]
+    assert hint in failures.of_certificate(problem)[1]
 
 
 async def test_a_web_console_at_the_endpoint_is_reported() -> None:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores.probe import probe
-from threefold.storage.stores.retrying import MAX_PAUSES_S, RetryingStore
+from threefold.storage.stores.probe import MAX_PAUSES_S, RetryingStore, probe
 from threefold.storage.stores.store import CreateResult, Throttled, Unknown
 
 

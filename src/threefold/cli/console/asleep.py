@@ -1,4 +1,4 @@
-"""The program that an unused console becomes (sleep.py). It holds the port and the lock, and imports almost nothing."""
+"""The program that an unused console becomes (run.py). It holds the port and the lock, and imports almost nothing."""
 
 from __future__ import annotations
 

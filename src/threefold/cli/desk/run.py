@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict
+from decimal import Decimal
+from typing import Any
 
 from rich.markup import escape
 
-from threefold.cli.desk import view
 from threefold.cli.desk.options import ConnectOptions, FeedOptions
-from threefold.cli.init.terminal import dialogue_of_process
+from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import naming_stopped_stores
 from threefold.cli.shared.existing_database import active_primary, administrator
 from threefold.features.crm_plugin import installed_crm
@@ -20,6 +22,7 @@ from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.init.settings_change import set_desk
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.output.words import exact_duration
 from threefold.kernel.parsing.text_file import read_text, stripped
 from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
 from threefold.postgres.conninfo import database_name
@@ -35,6 +38,68 @@ _Given = ConnectOptions | FeedOptions
 _STORES_TIMEOUT_S = 5.0
 
 
+def _feed_facts(queries: Queries, feed: Feed) -> dict[str, Any]:
+    return {"queries": asdict(queries), **feed.counts, "order_cents": dict(feed.cents)}
+
+
+def _content_lines(queries: Queries, feed: Feed) -> Iterator[str]:
+    """Yield the lines that say what a feed contains."""
+    counts = feed.counts
+    yield _line("queries", f"from {queries.origin}, in the database {queries.database}")
+    labels = {"without_email": "without a valid e-mail address", "blocked": "blocked", "erased": "more erased"}
+    yield _line("customers", f"{counts['customers']:,}", *_counted(counts, labels))
+    if not queries.orders:
+        yield _line("orders", "there is no query, so the estimate of the damage lacks lost orders")
+        return
+    sums = [_amount(cents, currency) for currency, cents in sorted(feed.cents.items())]
+    labels = {"without_date": "without a date", "orders_left_out": "left out for age or lack of an amount"}
+    yield _line("orders", f"{counts['orders']:,}", *sums, *_counted(counts, labels))
+
+
+def _example_lines(feed: Feed) -> Iterator[str]:
+    """Yield the first records, with every field that would be sent."""
+    yield ""
+    for customer in feed.examples["customers"]:
+        yield _line("customer", *(name if value is True else value for name, value in customer.items()))
+    for order in feed.examples["orders"]:
+        buyer = f"customer {order['customer_id']}" if order["customer_id"] else "no customer"
+        yield _line("order", order["id"], _amount(order["cents"], order["currency"]), order["date"] or "no date", buyer)
+    yield ""
+
+
+def _changes_line(result: FeedResult) -> str:
+    """Return the line that says what has changed at the desk."""
+    labels = {name: name for name in ("added", "changed", "blocked", "removed", "erased")}
+    labels["kept_out"] = "kept out by an erasure"
+    of_customers = ", ".join(_counted(asdict(result), labels))
+    parts = [f"customers: {of_customers}"] if of_customers else []
+    if result.orders_changed:
+        parts.append(f"orders: {result.orders_changed:,} written")
+    return _line("at the desk", *(parts or ["nothing has changed"]))
+
+
+def _connected_lines(url: str, settings: Settings) -> list[str]:
+    return [
+        "",
+        f"The desk at [bold]{escape(url)}[/] is connected.",
+        f"It is fed every {exact_duration(settings.desk.every.total_seconds())}, and notices if this site is silent.",
+        "Next:  write the plan there, and invite the employees.",
+        "       Print the recovery sheet again: threefold keys sheet",
+    ]
+
+
+def _counted(counts: Mapping[str, int], labels: Mapping[str, str]) -> list[str]:
+    return [f"{counts[name]:,} {label}" for name, label in labels.items() if counts[name]]
+
+
+def _amount(cents: int, currency: str) -> str:
+    return f"{Decimal(cents) / 100:,.2f} {currency}"
+
+
+def _line(label: str, *parts: str) -> str:
+    return escape(wrapped("; ".join(parts), label))
+
+
 async def connect(given: ConnectOptions) -> None:
     settings = _site_settings(given)
     url = desk_url(given.url)
@@ -47,10 +112,10 @@ async def connect(given: ConnectOptions) -> None:
     set_desk(given.config, url, client.key)
     await client.beat(sender, heartbeat_of(settings, leader))
     given.output.report(
-        view.facts(queries, found) | {"url": url, "result": asdict(result)},
-        *view.contents(queries, found),
-        view.changes(result),
-        *view.connected(url, settings),
+        _feed_facts(queries, found) | {"url": url, "result": asdict(result)},
+        *_content_lines(queries, found),
+        _changes_line(result),
+        *_connected_lines(url, settings),
     )
 
 
@@ -63,15 +128,15 @@ async def feed(given: FeedOptions) -> None:
     dsn, leader = await _production(settings)
     queries, found = await _read(given, dsn)
     result = await _send(given, client, Sender(settings.system.name, leader.epoch), found)
-    facts = view.facts(queries, found) | {"url": client.url, "result": asdict(result)}
-    given.output.report(facts, *view.contents(queries, found), view.changes(result))
+    facts = _feed_facts(queries, found) | {"url": client.url, "result": asdict(result)}
+    given.output.report(facts, *_content_lines(queries, found), _changes_line(result))
 
 
 async def _preview(given: FeedOptions, settings: Settings) -> None:
     _, active = await active_primary(Home(settings.folder, settings), _STORES_TIMEOUT_S)
     queries, found = await _read(given, (active or primary_of(settings)).dsn)
-    facts = view.facts(queries, found) | {"dry_run": True, "examples": found.examples}
-    given.output.report(facts, *view.contents(queries, found), *view.examples(found), "Nothing was sent.")
+    facts = _feed_facts(queries, found) | {"dry_run": True, "examples": found.examples}
+    given.output.report(facts, *_content_lines(queries, found), *_example_lines(found), "Nothing was sent.")
 
 
 def _site_settings(given: _Given) -> Settings:

@@ -1,23 +1,136 @@
-"""`threefold files run`: runs the files agent."""
+"""`threefold files run`: runs the files agent.
+
+The agent starts again, within its process, when its settings, its keys or the members have changed.
+Commits may wait for the agent, so it follows a key rotation or a store replacement without an operator's restart. Each
+start scans the folders, so changes of other settings are ignored. An idle agent only reads local files.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from threefold.cli.files.options import RunOptions
-from threefold.cli.files.reopening import run_reopening
 from threefold.cli.shared.common import execute, until_signal
+from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.health.alerts.last_alert import LastAlert
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import REPLACE_HINT
+from threefold.kernel.errors import BadInput, ThreefoldError, UnknownMasterKey
 from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.majority import STORES
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.report import log_event
 from threefold.protect.files.storing.agent import Agent
 from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
-from threefold.settings.components import Components, site_of
+from threefold.settings.components import Components, open_parts, read_membership, site_of, store_configs
+from threefold.settings.master_keys import keyring_from
+from threefold.settings.sections.sections import Settings
+from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.traffic.request_counts import FILES
+from threefold.storage.traffic.traffic_recorder import while_idle
+
+_KEY_POLL_S: Final = 2.0
+_MEMBERS_INTERVAL_S: Final = 10.0
+_UNKNOWN_KEY_PAUSE_S: Final = 60.0
+_USED_SECTIONS: Final = ("system", "keys", "store", "files", "locks", "recovery", "source")
 
 _SWITCH_INTERVAL_S: Final = 0.0005  # how long a confirmation waits for a thread that scans
+
+
+async def run_reopening(given: RunOptions, agent_of: Callable[[Components], Agent]) -> None:
+    """Runs until it is cancelled. Changed settings with which the agent cannot start are not used."""
+    settings = given.settings
+    standby = sets_of_agent(settings, given.standby)[0].standby
+
+    def check_usable(new: Settings) -> None:
+        if new.system.name != settings.system.name or sets_of_agent(new, given.standby)[0].standby != standby:
+            raise BadInput(
+                "a running agent cannot change [system] name or its standby name",
+                hint="restart the agent, or restore the old settings",
+            )
+        store_configs(new)
+
+    reload = SettingsReload(given.config, check_usable, SystemClock(), log_event)
+    before: Settings | None = None
+    while True:
+        try:
+            async with open_parts(settings, verb=FILES, two_suffice=True) as parts:
+                agent, before = agent_of(parts), None
+                settings, before = await _until_change(agent, parts, reload), settings
+        except ThreefoldError as error:
+            if before is None or before is settings:
+                from threefold.protect.leader.production_choice import naming_successor  # noqa: PLC0415 - saves the agent's memory
+
+                async with naming_successor(settings, "store files"):
+                    raise
+            reload.report_refusal(error)
+            settings, before = before, None
+
+
+async def _until_change(agent: Agent, parts: Components, reload: SettingsReload) -> Settings:
+    """Run the agent, and return the settings for its next start."""
+    joining = parts.membership.joining
+    if joining and joining not in parts.all_stores and (parts.membership.is_joint or len(parts.stores) < STORES):
+        log_event(
+            f"{joining} is not in these settings: files need both of {' and '.join(parts.stores)}",
+            level="warning",
+            hint="copy the [[store]] sections from the DRaaS server's settings",
+        )
+    changed = asyncio.create_task(_changed_settings(parts.settings, reload))
+    tasks = [changed, *(asyncio.create_task(each) for each in (_work(agent, parts), _keys(parts), _members(parts)))]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()
+        return changed.result() if changed in done else parts.settings
+    finally:
+        await cancel_and_wait(*tasks)
+
+
+async def _work(agent: Agent, parts: Components) -> None:
+    try:
+        await agent.run()
+    except StoreReplacedError as moved:
+        log_event("reopening the stores", members=", ".join(moved.membership.stores))
+    except UnknownMasterKey as error:
+        log_event("waiting", level="error", reason=error.message, hint=REPLACE_HINT)
+        await parts.clock.sleep(_UNKNOWN_KEY_PAUSE_S)
+
+
+async def _changed_settings(current: Settings, reload: SettingsReload) -> Settings:
+    new = current
+    while all(getattr(new, name) == getattr(current, name) for name in _USED_SECTIONS):
+        new = await reload.wait(new, lambda: True)
+    return new
+
+
+async def _keys(parts: Components) -> None:
+    """Return when the key file has a newer key, or has activated its prepared one."""
+    used = parts.keyring
+    while True:
+        await parts.clock.sleep(_KEY_POLL_S)
+        with suppress(ThreefoldError):  # the file is being written, or this host has none
+            new = keyring_from(parts.settings)
+            if new.ids[: len(used.ids)] == used.ids and (new.ids, new.key_id) != (used.ids, used.key_id):
+                log_event("keys reloaded", in_force=new.key_id, newest=new.newest)
+                return
+
+
+async def _members(parts: Components) -> None:
+    """Return when the members have changed. Only the beginning of a replacement fences the agent, but not its end."""
+    while True:
+        await while_idle(FILES, parts.stores, parts.clock)
+        now = await read_membership(parts.all_stores, parts.keyring, parts.clock)
+        if now.generation > parts.membership.generation:
+            log_event("reopening the stores", members=", ".join(now.stores))
+            return
+        await parts.clock.sleep(_MEMBERS_INTERVAL_S)
 
 
 def run_agent(given: RunOptions) -> None:

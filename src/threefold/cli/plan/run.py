@@ -1,32 +1,117 @@
-"""`threefold plan`: the disaster plan and the incidents, from the stores."""
+"""`threefold plan`: the disaster plan and the incidents, from the stores.
+
+On a terminal, tables become lists, which fit 80 columns.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import re
+import textwrap
+from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path
+from typing import Final
 
 from rich.markup import escape
+from rich.text import Text
 
-from threefold.cli.plan import view as plan_view
 from threefold.cli.plan.options import LinkOptions, ListOptions, PdfOptions, SaveOptions, ShowOptions
 from threefold.cli.shared.common import ask_opener, settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import moment, table
 from threefold.features.crm_plugin import required_crm
 from threefold.features.plan import copies, documents
+from threefold.features.plan.call_rules import CENTRES
 from threefold.features.plan.copies import PlanCopy
 from threefold.features.plan.mirror import outdated_error
-from threefold.features.plan.overview import Measured, Overview, way_to_plan
+from threefold.features.plan.overview import Measured, Overview, ago, way_to_plan
 from threefold.features.plan.plan_wiring import link_of, open_crm, site_of
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
 from threefold.kernel.output.words import size
 from threefold.kernel.report import log_event
 from threefold.settings.components import Components, open_parts
-from threefold.ui.printing.document import Document
+from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Table
+
+_WIDTH: Final = 79
+_MAX_LABEL: Final = 24
+_CONTROL: Final = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 
 _SAVE_ATTEMPTS = 3  # `threefold plan serve` may save at the same time
+
+
+def _plan_lines(overview: Overview, copy: PlanCopy, measured: Measured) -> list[Text]:
+    title, subtitle, *sections = _document_lines(documents.plan_document(copy, measured))
+    return [title, subtitle, _wrapped_paragraph(overview.age(copy)), *_incidents(overview), *sections]
+
+
+def _lines_without_plan(overview: Overview) -> list[Text]:
+    hint = "" if overview.has_crm else f" To have one, {overview.hint_without_plan}."
+    return [_wrapped_paragraph(f"The stores have no plan.{hint}"), *_incidents(overview)]
+
+
+def _document_lines(content: Document) -> list[Text]:
+    lines = [_wrapped_paragraph(content.title, style="bold"), _wrapped_paragraph(content.subtitle)]
+    for section in content.sections:
+        lines += [Text(), _wrapped_paragraph(section.title, style="bold underline")]
+        for number, block in enumerate(section.blocks):
+            follows_heading = not number or not isinstance(section.blocks[number - 1], Paragraph | Facts | Table)
+            lines += [*([] if follows_heading else [Text()]), *_block(block)]
+    return lines
+
+
+def _wrapped_paragraph(text: str, *, first: str = "", style: str = "") -> Text:
+    """Wrapped text. ``first`` begins its first line, and the other lines are indented as far."""
+    width = _WIDTH - len(first)
+    plain = _CONTROL.sub(" ", text.replace("\r\n", "\n"))
+    lines = [each for line in plain.split("\n") for each in textwrap.wrap(line, width, break_on_hyphens=False) or [""]]
+    return Text(_CONTROL.sub(" ", first) + f"\n{' ' * len(first)}".join(lines), style=style)
+
+
+def _incidents(overview: Overview) -> Iterator[Text]:
+    if overview.call_log:
+        yield _wrapped_paragraph(f"The last successful switch sent the calls to {CENTRES[overview.centre]}.")
+    if overview.incidents:
+        yield from (Text(), _wrapped_paragraph("Incidents", style="bold underline"))
+        for each in overview.incidents:
+            text = f"{each.title} ({each.state}, began {ago(each.began_at, overview.now)})"
+            yield _wrapped_paragraph(text, first=f"{each.id[-8:]}  ", style="red" if each.is_open else "")
+        yield _wrapped_paragraph(f"To see one: threefold plan show --incident {overview.incidents[0].id[-8:]}")
+
+
+def _block(block: Block) -> Iterator[Text]:
+    if isinstance(block, Paragraph):
+        yield _wrapped_paragraph(block.text, first="  ")
+    elif isinstance(block, Facts):
+        yield from _pairs(block.pairs)
+    elif isinstance(block, Table):
+        yield from _table(block)
+    else:
+        yield _wrapped_paragraph(block.title, first="  ", style="bold")
+
+
+def _table(table: Table) -> Iterator[Text]:
+    columns, rows = table.rectangular()
+    if not rows:
+        yield _wrapped_paragraph(table.empty, first="  ")
+    for number, row in enumerate(rows):
+        if len(columns) == 1:
+            yield _wrapped_paragraph(row[0], first="  - ")
+        elif columns[0] == "No.":
+            yield _wrapped_paragraph(row[1], first=f"{row[0]:>3}. ")
+            yield from _pairs(tuple(zip(columns[2:], row[2:], strict=True)), indent=5)
+        else:
+            yield from [*([Text()] if number else []), *_pairs(tuple(zip(columns, row, strict=True)))]
+
+
+def _pairs(pairs: tuple[tuple[str, str], ...], indent: int = 2) -> Iterator[Text]:
+    width = min(max((len(label) for label, _ in pairs), default=0), _MAX_LABEL)
+    for label, value in pairs:
+        if value and len(label) > width:
+            yield _wrapped_paragraph(f"{label}: {value}", first=" " * indent)
+        elif value:
+            yield _wrapped_paragraph(value, first=f"{' ' * indent}{label + ':':<{width + 2}}")
 
 
 async def show(given: ShowOptions) -> None:
@@ -34,12 +119,12 @@ async def show(given: ShowOptions) -> None:
     if given.incident is not None:
         found = overview.incident(given.incident)
         facts = overview.as_record(None, measured) | {"incident": found.id}
-        human = plan_view.document(documents.incident_document(overview, found))
+        human = _document_lines(documents.incident_document(overview, found))
     elif chosen is None and overview.incidents:
-        facts, human = overview.as_record(None, measured), plan_view.without_plan(overview)
+        facts, human = overview.as_record(None, measured), _lines_without_plan(overview)
     else:
         chosen = chosen or overview.copy()
-        facts, human = overview.as_record(chosen, measured), plan_view.plan(overview, chosen, measured)
+        facts, human = overview.as_record(chosen, measured), _plan_lines(overview, chosen, measured)
     _warn(given, overview)
     given.output.result(facts, *human)
 
@@ -56,7 +141,7 @@ async def pdf(given: PdfOptions) -> None:
     length = _write_pdf(document, file)
     _warn(given, overview)
     lines = [f"{file} is written ({size(length)}).", document.subtitle]
-    given.output.result({"file": file, "bytes": length, **facts}, *map(plan_view.paragraph, lines))
+    given.output.result({"file": file, "bytes": length, **facts}, *map(_wrapped_paragraph, lines))
 
 
 async def list_copies(given: ListOptions) -> None:

@@ -12,8 +12,8 @@ from rich.markup import escape
 from threefold.cli.records.common import ask, local_moment
 from threefold.cli.records.options import (
     ChangesOptions,
+    command_options,
 )
-from threefold.cli.records.repeated_options import command_options
 from threefold.features.undo.log.file_names import describe_counts
 from threefold.features.undo.results import ChangeList, ChangeSummary
 from threefold.features.undo.service import RecordsService

@@ -1,34 +1,90 @@
-"""What the verbs of `threefold records` share: running a question, and reading moments."""
+"""Runs a question of `threefold records`: reads its moments, and asks on the terminal for the application's login."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import signal
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 from functools import cache
+from getpass import getpass
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 from zoneinfo import ZoneInfo
 
-from threefold.cli.records.login import LoginDialogue
 from threefold.cli.records.options import RecordsOptions
+from threefold.cli.records.view import known_change, wrapped
 from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
+from threefold.cli.shared.output import Output
 from threefold.features.undo.names import parse_moment
 from threefold.features.undo.results import AuditEntry
 from threefold.features.undo.service import RecordsService
-from threefold.features.undo.session import NeedsLogin, RoleLogin
+from threefold.features.undo.session import LoginRejected, NeedsLogin, PasswordRequired, RoleLogin
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import Progress
-from threefold.kernel.parsing.zones import check_not_repeated
+from threefold.kernel.output.words import sentence
+from threefold.kernel.parsing.time_text import check_not_repeated
 from threefold.settings.components import open_parts
 
+_MAX_PROMPTS: Final = 4
+
 T = TypeVar("T")
+
+
+class LoginDialogue:
+    """The login of one command. ``login``: None while the role of the settings is used."""
+
+    def __init__(self, role: str | None, output: Output) -> None:
+        self.login = None if role is None else RoleLogin(role)
+        self._role_is_given = role is not None
+        self._output = output
+        self._prompts = 0
+        self._has_shown_change = False
+
+    def answer(self, error: NeedsLogin) -> None:
+        """Ask for the next login. Raises the error without a terminal, and after the last attempt."""
+        interactive = not self._output.as_json and sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+        if error.change and not self._has_shown_change:
+            self._has_shown_change = True
+            for line in known_change(error.change):
+                self._output.note(line)
+        if not interactive or self._prompts == _MAX_PROMPTS:
+            raise error
+        self._prompts += 1
+        if not isinstance(error, PasswordRequired):
+            _say(sentence(error.message))
+        try:
+            role = self._role(error)
+            if not role:
+                raise error
+            self.login = RoleLogin(role, getpass(f"Password of {role} (it is not stored): ", sys.stderr))
+        except EOFError:
+            _say("")
+            raise error from None
+        except UnicodeError:
+            raise BadInput("invalid login: it is not text in this terminal's encoding", hint="check LANG") from None
+
+    def _role(self, error: NeedsLogin) -> str:
+        """The role of --role is kept while only its password is missing or wrong."""
+        if self._role_is_given and self.login and isinstance(error, LoginRejected) and not error.remedy:
+            return self.login.role
+        if error.remedy:
+            _say(f"Log in with another role, or {error.remedy}")
+        elif self._prompts == 1:
+            _say("Log in with the application's role, for this command only.")
+        sys.stderr.write(f"Role [{error.role}]: " if error.role else "Role: ")
+        sys.stderr.flush()
+        return input().strip() or error.role
+
+
+def _say(text: str) -> None:
+    sys.stderr.write(f"{wrapped(text)}\n")
 
 
 class Interrupted(ThreefoldError):

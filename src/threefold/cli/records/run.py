@@ -11,8 +11,8 @@ from threefold.cli.records.options import (
     HistoryOptions,
     RestoreOptions,
     UndoOptions,
+    command_options,
 )
-from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import user_at_host
 from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
 from threefold.features.undo.summary import command_words

@@ -9,8 +9,8 @@ from typing import Final
 
 from threefold.cli.records.options import (
     WatchOptions,
+    command_options,
 )
-from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
 from threefold.features.cost.price_table import terms_of
 from threefold.features.undo.alerts.rules import AlertRules

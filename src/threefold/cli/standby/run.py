@@ -1,26 +1,56 @@
-"""`threefold standby`: runs the agent of a site, which manages the standby and carries out switches to the site."""
+"""`threefold standby`: runs the agent of a site, which manages the standby and carries out switches to the site.
+
+With ``--datadir``, it is a method for Patroni's create_replica_methods.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from functools import partial
+from pathlib import Path
 
 from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.cli.standby.options import StandbyOptions
-from threefold.cli.standby.replica import create_replica
 from threefold.features.failover.agent import Agent
 from threefold.features.failover.failover_wiring import agent_of, lock_data_dir
+from threefold.features.standby.copy import CopyDeps
+from threefold.features.standby.replica import make_replica
 from threefold.health.monitor.monitor_wiring import Monitors, monitoring
 from threefold.health.monitor.system_metrics import STANDBY_READY
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.metrics import Sample
+from threefold.kernel.output.words import size
 from threefold.kernel.report import log_event
 from threefold.protect.leader.site_paths import data_dir_of
 from threefold.settings.components import open_parts, site_of, store_configs
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.stores.connecting.policy import Role
+
+
+async def create_replica(given: StandbyOptions, folder: Path) -> None:
+    if given.site or given.rebuild:
+        raise BadInput("--datadir excludes --site and --rebuild", hint="remove them from Patroni's method")
+    if not given.connstring:
+        raise BadInput("--connstring is required with --datadir", hint="remove no_leader from Patroni's method")
+    keep_large_blocks()
+    # The verb "standby" would register this command as a site's agent.
+    async with open_parts(given.settings, verb="recover") as parts:
+        with given.output.progress() as progress:
+            deps = CopyDeps(parts.stores, parts.keyring, parts.clock, progress, parts.binaries)
+            made = await make_replica(deps, folder, source=given.connstring, wal_dir=given.wal_dir)
+    given.output.result(
+        {
+            "into": folder,
+            "snapshot": made.snapshot.id,
+            "timeline": made.timeline,
+            "wal": {"start": made.start, "end": made.end},
+        },
+        f"[bold]{folder}[/] contains a replica from the stores: snapshot {made.snapshot.id} "
+        f"({size(made.snapshot.size)}), and the log up to {made.end}.",
+    )
 
 
 def standby(given: StandbyOptions) -> None:

@@ -21,8 +21,7 @@ from threefold.features.undo.names import parse_moment
 from threefold.health.rules.judged_sets import wanted_sets
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.output.words import duration, size
-from threefold.kernel.parsing.time_text import clean, iso
-from threefold.kernel.parsing.zones import check_not_repeated
+from threefold.kernel.parsing.time_text import check_not_repeated, clean, iso
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.recover.before.first_questions import points_of_all_parts

@@ -40,7 +40,7 @@ from threefold.settings.components import Components, journal_of
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.sections.drill import DEFAULT_PLAN, DrillPlan
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.storable import without_access_keys
+from threefold.settings.stored_settings import without_access_keys
 
 _OUTAGES: Final = ("site-lost", "database-down")  # scenarios of an incident
 _DESK: Final = "The emergency desk was not tried; `threefold drill run` on its machine rehearses the day there."

@@ -29,9 +29,8 @@ from threefold.features.patroni.source import (
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.chosen_end import chosen_ends
 from threefold.postgres.wal.layout import PAGE_BYTES
-from threefold.postgres.wal.timeline import timeline_at
+from threefold.postgres.wal.timeline import chosen_ends, timeline_at
 
 T = TypeVar("T")
 _RETRY_PAUSE_S: Final = 0.3

@@ -11,7 +11,7 @@ from threefold.features.plan.copies import Json, PlanCopy
 from threefold.features.plan.overview import Measured, Overview, moment
 from threefold.features.plan.timeline import Incident
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
-from threefold.ui.printing.plan_findings import with_measured
+from threefold.ui.printing.protection_words import with_measured
 
 # For a system without a stored plan.
 _SCENARIOS: Final = {

@@ -27,7 +27,7 @@ from threefold.features.plan.copies import APPROVED, CURRENT, Json, PlanCopy, Po
 from threefold.features.plan.timeline import Entry, incident_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.passphrases import ALPHABET, GROUP_CHARACTERS
+from threefold.kernel.crypto.wrapped_keys import ALPHABET, GROUP_CHARACTERS
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.report import Report
 from threefold.storage.quorum.documents import StoredDocuments

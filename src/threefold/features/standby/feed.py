@@ -27,7 +27,7 @@ from threefold.features.standby.settings import first_difference, max_ahead_byte
 from threefold.features.standby.tablespaces import NewTablespaces, with_forms
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account

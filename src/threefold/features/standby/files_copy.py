@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.features.standby.files_place import CopyPlace, admit_application, is_open_to_all, link_targets, marker_of
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural

@@ -22,8 +22,8 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.snapshot import damaged_pages
 from threefold.storage.quorum import upgrade_notice
 from threefold.storage.quorum.constants import QUORUM, STORES
-from threefold.storage.stores.patience import line_timeout
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown
+from threefold.storage.stores.transfer import line_timeout
 
 GRACE_S: Final = 0.3  # for the other stores, once two have answered
 _SILENT_FOR_S: Final = 5.0

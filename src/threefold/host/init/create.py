@@ -24,8 +24,7 @@ from threefold.kernel import local_files
 from threefold.kernel.crypto import keyfile, wrapped_keys
 from threefold.kernel.crypto.hardening import keep_out_of_dumps
 from threefold.kernel.crypto.keys import Keyring, new_master
-from threefold.kernel.crypto.passphrases import ALPHABET, GROUP_CHARACTERS, GROUPS
-from threefold.kernel.crypto.wrapped_keys import Passphrase
+from threefold.kernel.crypto.wrapped_keys import ALPHABET, GROUP_CHARACTERS, GROUPS, Passphrase
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.home import CRM_USER, REPLICATION_USER
 from threefold.storage.server.serve import create_bucket

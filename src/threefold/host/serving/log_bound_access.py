@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.machine.memory import room_in_limits
+from threefold.kernel.machine.resources import room_in_limits
 from threefold.kernel.machine.snapshot_memory import USUAL_BYTES
 from threefold.kernel.output.words import size
 from threefold.protect.leader.snapshot_process import run_at_low_priority, snapshot_is_running

@@ -30,8 +30,7 @@ from threefold.settings.components import Components, primary_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.desk import CA_FILE, KEY_FILE
 from threefold.settings.sections.sections import Settings, load_tables
-from threefold.settings.sections.storable import secrets_of, storable_tables
-from threefold.settings.stored_settings import StoredSettings, put_settings, read_newest
+from threefold.settings.stored_settings import StoredSettings, put_settings, read_newest, secrets_of, storable_tables
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import read_store_statuses
 

@@ -23,7 +23,7 @@ from threefold.host.up.lost_primary import FolderContents, check_primary_folder
 from threefold.host.up.processes import accepts_connections
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server

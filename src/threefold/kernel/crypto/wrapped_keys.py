@@ -13,6 +13,10 @@ sufficient to read everything, even after key rotations. The format is JSON, ver
     digest      SHA-256 of all other fields: distinguishes accidental damage from a wrong passphrase
 
 Version 1 contains a single master key, encrypted with a passphrase (n = 2^15), and has no digest. Pure.
+
+`threefold init` prints a passphrase of six groups of five characters. Users may type it in capitals, with blanks, or
+without hyphens: all these forms unlock the same key. A passphrase that the user has chosen is first tried as typed,
+then with the changes that editors and keyboards may have made.
 """
 
 from __future__ import annotations
@@ -20,6 +24,7 @@ from __future__ import annotations
 import hmac
 import json
 import re
+import unicodedata
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -29,10 +34,24 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from threefold.kernel.crypto import keyfile, passphrases
+from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import KEY_BYTES, NONCE_BYTES, Keyring, Sealer, digest
 from threefold.kernel.crypto.shares import RestoredSecret as Shares
 from threefold.kernel.errors import BadInput, Damaged
+from threefold.kernel.parsing.text_file import plain_blanks, stripped
+
+ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"  # without characters that look similar
+GROUPS: Final = 6
+GROUP_CHARACTERS: Final = 5
+_MARK: Final = "\ufeff"
+_SINGLE: Final = dict.fromkeys(map(ord, "\u2018\u2019\u201a\u201b\u2032\u00b4`"), "'")
+_DOUBLE: Final = dict.fromkeys(map(ord, "\u201c\u201d\u201e\u201f\u2033\u00ab\u00bb"), '"')
+_DASHES: Final = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"), "-")
+_QUOTED: Final = re.compile(r"""(["'])(.+)\1""", re.DOTALL)
+_GROUP: Final = f"[{ALPHABET}]{{{GROUP_CHARACTERS}}}"
+_PRINTED: Final = re.compile(rf"\b{_GROUP}(?:-{_GROUP}){{{GROUPS - 1}}}\b")
+_LABEL: Final = re.compile(r"(?:new )?(?:recovery )?passphrase ?:", re.IGNORECASE)
+_MAX_FROM_PAGE: Final = 3  # each form costs one key derivation
 
 SALT_BYTES: Final = 16
 # 128 MiB of memory and a third of a second: the minimum that OWASP recommends.
@@ -42,9 +61,87 @@ _MAX_BYTES: Final = 2**20  # a hundred master keys need about 1 % of it
 _KEY_ID: Final = re.compile("[0-9a-f]{16}")
 
 
+def printed_form(text: str) -> str | None:
+    """Normalise a typed passphrase to the six hyphenated groups that `threefold init` prints.
+
+    Returns None if ``text`` is not such a passphrase.
+    """
+    words = _words(text)
+    groups = [word for word in words if len(word) == GROUP_CHARACTERS and set(word) <= set(ALPHABET)]
+    joined = "".join(words)
+    if len(groups) != GROUPS:  # grouped differently, or not at all: there must be no other text
+        if len(joined) != GROUPS * GROUP_CHARACTERS or not set(joined) <= set(ALPHABET):
+            return None
+        groups = [joined[at : at + GROUP_CHARACTERS] for at in range(0, len(joined), GROUP_CHARACTERS)]
+    return "-".join(groups)
+
+
+def form_to_wrap(text: str) -> str:
+    """Return the spelling of a passphrase with which a new wrapped key is encrypted.
+
+    `spellings` finds that spelling from ``text`` again. A user's own passphrase is kept, except for white space at its
+    ends, which a passphrase file cannot give.
+    """
+    clean = stripped(text)
+    printed = printed_form(clean)
+    label = _LABEL.match(clean)
+    characters = "".join(_words(clean[label.end() :] if label else clean))
+    return printed if printed and printed.replace("-", "") == characters else clean or text
+
+
+def spellings(text: str, page: str = "") -> tuple[str, ...]:
+    """Return all spellings of a typed passphrase that are worth trying on a wrapped key.
+
+    The order is: as typed, as printed, and without the changes of editors and keyboards. ``page`` is the whole file, if
+    ``text`` is its first line.
+    """
+    clean = stripped(text)
+    plain = " ".join(plain_blanks(clean).translate(_SINGLE).translate(_DOUBLE).translate(_DASHES).split())
+    quoted = _QUOTED.fullmatch(plain)
+    forms = [text, printed_form(text), clean, plain, quoted and quoted[2]]
+    forms += [unicodedata.normalize("NFC", clean), unicodedata.normalize("NFD", clean)]
+    if page != text:
+        forms += [printed_form(page), " ".join(plain_blanks(page).split())]
+    forms += _on_page(page or text)
+    forms.append(_MARK + clean)  # version 0.1 included the byte order mark of the file
+    return tuple(dict.fromkeys(form for form in forms if form))
+
+
+def _on_page(page: str) -> list[str]:
+    """Find the passphrases on a page with other text too, such as a recovery sheet or the output of `init`."""
+    lines = plain_blanks(page).splitlines()
+    found = _PRINTED.findall("\n".join(lines).translate(_DASHES).lower())
+    found += [stripped(line[label.end() :]) for line in lines if (label := _LABEL.search(line))]
+    found += [phrase for line in lines if (phrase := printed_form(line))]
+    return list(dict.fromkeys(filter(None, found)))[:_MAX_FROM_PAGE]
+
+
+def _words(text: str) -> list[str]:
+    """Split a typed passphrase into its groups of letters and digits, in lower case."""
+    return re.findall(r"[^\W_]+", unicodedata.normalize("NFKC", plain_blanks(text)).lower())
+
+
+def likely_typing_error(text: str) -> str:
+    """Describe a likely typing error in a rejected passphrase, without revealing any of its characters.
+
+    Returns "" if the text does not look like a mistyped passphrase of `threefold init`.
+    """
+    words = _words(text)
+    if abs(len(words) - GROUPS) > 1 or sum(len(word) == GROUP_CHARACTERS for word in words) < GROUPS - 2:
+        return ""
+    if len(words) != GROUPS:
+        return f"a passphrase from `threefold init` has {GROUPS} groups, this one has {len(words)}"
+    for number, word in enumerate(words, start=1):
+        if len(word) != GROUP_CHARACTERS:
+            return f"group {number} has {len(word)} characters, not {GROUP_CHARACTERS}"
+        if not set(word) <= set(ALPHABET):
+            return f"group {number} has an invalid character: printed passphrases never contain 0, 1, i, l or o"
+    return ""
+
+
 @dataclass(frozen=True, slots=True)
 class Passphrase:
-    """A passphrase for a wrapped key. ``text`` is what the user typed (kernel/crypto/passphrases.py)."""
+    """A passphrase for a wrapped key. ``text`` is what the user typed (wrapped_keys.py)."""
 
     text: str = field(repr=False)
     page: str = field(default="", repr=False)  # the whole file, because a passphrase may be on several lines
@@ -86,7 +183,7 @@ def wrap(keyring: Keyring, opener: Opener, *, salt: bytes, replaces: Sequence[st
     record: dict[str, Any] = {"version": 2, "key_id": keyring.newest, "keys": keyring.ids, "salt": _text(salt)}
     record["replaces"] = sorted(replaces)
     if isinstance(opener, Passphrase):
-        opener = Passphrase(passphrases.form_to_wrap(opener.text))
+        opener = Passphrase(form_to_wrap(opener.text))
         record |= {"opened_by": "passphrase", "kdf": "scrypt", **_SCRYPT}
     else:
         record |= {"opened_by": "shares", "kdf": "hkdf-sha256", "split": opener.split}
@@ -187,7 +284,7 @@ def _spelling_variants(opener: Opener) -> Sequence[Opener]:
     """Return the openers to try: each plausible spelling of a passphrase, or the shares as they are."""
     if not isinstance(opener, Passphrase):
         return [opener]
-    return [Passphrase(text) for text in passphrases.spellings(opener.text, opener.page)]
+    return [Passphrase(text) for text in spellings(opener.text, opener.page)]
 
 
 def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
@@ -197,7 +294,7 @@ def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
     """
     if isinstance(opener, Passphrase):
         what = "the passphrase does not open"
-        typed = passphrases.likely_typing_error(opener.page or opener.text)
+        typed = likely_typing_error(opener.page or opener.text)
     else:
         what = "the shares do not open"
         typed = ""

@@ -1,4 +1,7 @@
-"""Replaces a small file so that a reader, also after a crash, finds the old content or the new one, never a part."""
+"""Replaces a small file so that a reader, also after a crash, finds the old content or the new one, never a part.
+
+The last step makes the entries of the folder durable. Code that writes files in another way uses that step alone.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from threefold.kernel.disk.folders import sync_folder
-
 PRIVATE: Final = 0o600
 READABLE: Final = 0o644
 _BY_UMASK: Final = 0o666
+
+
+def sync_folder(folder: Path) -> None:
+    """Flush a folder's entries to disk, so that a new, renamed or deleted file survives a power failure (fsync(2))."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 class Owner(NamedTuple):

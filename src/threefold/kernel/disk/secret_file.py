@@ -8,8 +8,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from threefold.kernel.disk.atomic_file import owner_of, replace_file
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import owner_of, replace_file, sync_folder
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.parsing import text_file
 

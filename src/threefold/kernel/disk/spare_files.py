@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel import local_files
-from threefold.kernel.disk.atomic_file import owner_of, replace_file
+from threefold.kernel.disk.atomic_file import owner_of, replace_file, sync_folder
 from threefold.kernel.disk.file_lock import opened
-from threefold.kernel.disk.folders import sync_folder
 
 NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _COUNT: Final = 16

@@ -76,7 +76,7 @@ def return_all_buffers() -> None:
 
 def keep_large_blocks() -> None:
     """Make malloc keep large freed blocks for reuse, in a process that ends when its work is done."""
-    from threefold.kernel.machine.memory import is_memory_short  # noqa: PLC0415 - the smallest processes have no psutil
+    from threefold.kernel.machine.resources import is_memory_short  # noqa: PLC0415 - the smallest processes have no psutil
 
     if is_memory_short():
         return_large_blocks()

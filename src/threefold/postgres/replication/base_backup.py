@@ -1,8 +1,12 @@
-"""Takes a base backup over a replication connection."""
+"""Takes a base backup over a replication connection.
+
+It yields events in this order: the backup's start, an archive for each tablespace, the manifest, and the end.
+"""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 
 import psycopg
 from psycopg import pq
@@ -12,17 +16,70 @@ from threefold.kernel.output.sql_text import literal
 from threefold.postgres import server_errors
 from threefold.postgres.liveness import Work
 from threefold.postgres.replication import messages
-from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted, tablespace
-from threefold.postgres.replication.checksum_failures import failed_files
-from threefold.postgres.replication.messages import ArchiveData, BackupProgress, ManifestStarted
-from threefold.postgres.replication.results import sqlstate, text, tuples
-from threefold.postgres.replication.wire import Wire, broken, refusal
+from threefold.postgres.replication.checksum_failures import FailedFile, failed_files
+from threefold.postgres.replication.messages import (
+    ArchiveData,
+    ArchiveStarted,
+    BackupProgress,
+    ManifestData,
+    ManifestStarted,
+)
+from threefold.postgres.replication.wire import Wire, broken, refusal, sqlstate, text, tuples
 
 _BATCH_BYTES = 2**20
 _FULL_MESSAGE_BYTES = 1 + 2**15  # the kind, and SINK_BUFFER_LENGTH of basebackup.c
 _DATA = ord("d")
 _UPLOAD_BYTES = 2**16
 _DATA_CORRUPTED = "XX001"
+
+
+@dataclass(frozen=True, slots=True)
+class BackupTablespace:
+    """A tablespace that a base backup contains. For the data folder itself, ``oid`` is None and ``location`` is "".
+
+    A location is a path that may contain bytes that are not UTF-8. They are decoded as surrogates (PEP 383).
+    """
+
+    oid: int | None
+    location: str
+    size_kib: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class BackupStarted:
+    """The first event of a base backup: the position from which WAL has to be replayed, and its tablespaces."""
+
+    lsn: Lsn
+    timeline: int
+    tablespaces: tuple[BackupTablespace, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class BackupEnded:
+    """The last event of a base backup. The backup is consistent once WAL up to ``lsn`` is replayed.
+
+    ``failed`` lists the files with a wrong page checksum, as far as the server has named them. It is None if no page
+    has a wrong checksum.
+    """
+
+    lsn: Lsn
+    timeline: int
+    failed: tuple[FailedFile, ...] | None = None
+
+
+BackupEvent = (
+    BackupStarted | ArchiveStarted | ArchiveData | ManifestStarted | ManifestData | BackupProgress | BackupEnded
+)
+
+
+def tablespace(row: list[bytes | None]) -> BackupTablespace:
+    """Parse the description of one tablespace from a row of BASE_BACKUP's second result."""
+    oid, location, size = row
+    return BackupTablespace(
+        None if oid is None else int(oid),
+        (location or b"").decode(errors="surrogateescape"),
+        None if size is None else int(size),
+    )
 
 
 async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | None) -> AsyncIterator[BackupEvent]:

@@ -32,15 +32,13 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.liveness import Work
 from threefold.postgres.replication import messages
-from threefold.postgres.replication.backup_events import BackupEvent
-from threefold.postgres.replication.base_backup import base_backup
+from threefold.postgres.replication.base_backup import BackupEvent, base_backup
 from threefold.postgres.replication.messages import (
     Keepalive,
     WalData,
 )
-from threefold.postgres.replication.results import sqlstate, text, tuples
 from threefold.postgres.replication.socket_watch import SocketWatch
-from threefold.postgres.replication.wire import Wire, broken, refusal
+from threefold.postgres.replication.wire import Wire, broken, refusal, sqlstate, text, tuples
 
 DRAIN_BYTES_MAX = 4 * 2**20
 

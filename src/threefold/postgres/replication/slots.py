@@ -1,7 +1,14 @@
-"""Detects replication slots that the server has invalidated. They keep no WAL and cannot be used again.
+"""Deals with a replication slot that cannot be used, because it is invalidated or still occupied.
 
+**Invalidated.** Such a slot keeps no WAL and cannot be used again.
 The replication protocol does not report this, since an invalidated slot may still have a restart LSN. The view
 pg_replication_slots does (PostgreSQL documentation; ``invalidation_reason`` exists since version 17).
+
+**Occupied.**
+When a DRaaS server is suspended or its machine fails, the primary does not notice that the connection is dead. The slot
+stays in use until wal_sender_timeout (60 s by default), and every commit waits. The DRaaS server that has ended the
+earlier one's epoch therefore terminates the connection. A role may terminate its own sessions without further
+permissions (PostgreSQL documentation, pg_terminate_backend).
 """
 
 from __future__ import annotations
@@ -13,6 +20,12 @@ _STATE = """
 SELECT wal_status, to_jsonb(s) ->> 'invalidation_reason' AS reason
 FROM pg_replication_slots s
 WHERE slot_name = %s
+"""
+
+_TERMINATE = """
+SELECT pg_terminate_backend(active_pid)
+FROM pg_replication_slots
+WHERE slot_name = %s AND active_pid IS NOT NULL
 """
 
 
@@ -47,3 +60,12 @@ def reason_of(wal_status: str | None, invalidation_reason: str | None) -> str:
     if invalidation_reason:
         return invalidation_reason
     return "wal_removed" if wal_status == "lost" else ""
+
+
+async def end_stream(dsn: str, slot: str) -> bool:
+    """Terminate the connection that streams from ``slot``, and return whether there was one.
+
+    Raises BadInput, Refused or Unavailable if the query fails.
+    """
+    async with read_only_session(dsn, application_name="threefold take-over", timeout_s=5) as link:
+        return bool(await link.rows(_TERMINATE, slot))

@@ -1,4 +1,4 @@
-"""Sends commands to a walsender and waits for its answers, with libpq's functions that do not block."""
+"""Sends commands to a walsender and returns their results as plain values, with libpq's functions that do not block."""
 
 from __future__ import annotations
 
@@ -9,13 +9,29 @@ from contextlib import contextmanager
 import psycopg
 from psycopg import pq
 
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.postgres import server_errors
 from threefold.postgres.liveness import LivenessWatch, Work
-from threefold.postgres.replication.results import sqlstate, tuples
 from threefold.postgres.replication.socket_watch import SocketWatch
 
 _COPYING = {pq.ExecStatus.COPY_IN, pq.ExecStatus.COPY_OUT, pq.ExecStatus.COPY_BOTH}
+
+
+def tuples(result: pq.abc.PGresult) -> list[list[bytes | None]]:
+    """Return the rows of a libpq result as lists of raw values, with None for NULL."""
+    return [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
+
+
+def text(value: bytes | None) -> str:
+    """Decode a value of a result that the protocol requires. Raises Damaged if it is NULL."""
+    if value is None:
+        raise Damaged("the primary's result lacks a value that the protocol requires")
+    return value.decode()
+
+
+def sqlstate(result: pq.abc.PGresult) -> str:
+    """Return the SQLSTATE code of a failed command's result, or "" if it has none."""
+    return (result.error_field(pq.DiagnosticField.SQLSTATE) or b"").decode()
 
 
 class Wire:

@@ -3,14 +3,22 @@
 A promotion begins a new timeline and writes a ``.history`` file with its ancestors, oldest first. Each line has a
 timeline, the LSN where the next one forked off, and the reason. A timeline number does not identify a history: two
 nodes may both create timeline 2. The epochs of the log decide which of them counts.
+
+A timeline can be left on purpose, before the end of the log.
+`threefold recover` appends `CHOSEN_END` to the new timeline's history file when the user names a target. PostgreSQL
+copies that file into those of later timelines, so the line refers only to the entry above it.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
 
 from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.lsn import Lsn
+
+CHOSEN_END: Final = "# threefold recover: chosen end"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,3 +112,10 @@ def contains(history: History, timeline: int, lsn: int) -> bool:
         return lsn >= begins_at(history)
     fork = fork_point(history, timeline)
     return fork is not None and lsn <= fork
+
+
+def chosen_ends(history_file: bytes) -> set[int]:
+    """Return the timelines in a history file that a recovery has left at a target that the user chose."""
+    lines = history_file.decode(errors="replace").splitlines()
+    above = (before.partition("\t")[0] for before, line in pairwise(lines) if line == CHOSEN_END)
+    return {int(each) for each in above if each.isdecimal()}

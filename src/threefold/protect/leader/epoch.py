@@ -13,7 +13,7 @@ from dataclasses import replace
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.machine.memory import is_memory_short
+from threefold.kernel.machine.resources import is_memory_short
 from threefold.protect.leader.candidacy import Leadership
 from threefold.protect.leader.deployment import Deployment
 from threefold.protect.leader.gathering import Gathering

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.kernel.machine.memory import is_memory_short
+from threefold.kernel.machine.resources import is_memory_short
 from threefold.protect.leader.deployment import Deployment
 from threefold.protect.leader.fill_documents import DocumentRule
 from threefold.protect.leader.fill_files import JOURNAL, slot_copy

@@ -6,7 +6,7 @@ previous comparison has missed it too.
 
 from __future__ import annotations
 
-from threefold.storage.line.speed import Speed
+from threefold.storage.line.uplink import Speed
 
 
 class SecondLook:

@@ -24,7 +24,7 @@ import zlib
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.degraded import DRAINED, Declaration

@@ -14,8 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.postgres.wal.timeline import parse_history
-from threefold.storage.files.choice import Moment, Recovery
-from threefold.storage.files.moment_format import moment_json, parse_recovery
+from threefold.storage.files.choice import Moment, Recovery, moment_json, parse_recovery
 
 _PREFIX: Final = "# threefold recover: point "
 _RECORD_ALIGNMENT: Final = 8

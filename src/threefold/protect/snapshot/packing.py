@@ -12,8 +12,8 @@ from typing import Final, Self
 import google_crc32c
 
 from threefold.kernel.errors import Damaged
-from threefold.kernel.machine.cores import compute_threads
 from threefold.kernel.machine.malloc import return_free_pages
+from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.machine.snapshot_memory import Buffers, buffers_within
 from threefold.protect.snapshot.pace import Pace
 from threefold.protect.snapshot.tar import MemberEnd, MemberKind, TarMember

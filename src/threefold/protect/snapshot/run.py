@@ -33,7 +33,7 @@ from threefold.kernel.machine.snapshot_memory import PACKS_IN_FLIGHT
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.postgres_versions import require_known
-from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted
+from threefold.postgres.replication.base_backup import BackupEnded, BackupEvent, BackupStarted
 from threefold.postgres.replication.connection import Identity
 from threefold.postgres.replication.messages import (
     ArchiveData,

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Final, Protocol
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.postgres.replication.backup_events import BackupEvent
+from threefold.postgres.replication.base_backup import BackupEvent
 from threefold.postgres.replication.connection import Identity
 
 _STANDBY_HINT: Final = "`threefold status` shows the standby; to do without it: `threefold snapshot --from primary`"

@@ -21,7 +21,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig, is_sftp
 from threefold.storage.stores.object_version import History, Version
 from threefold.storage.stores.opening import await_turns
-from threefold.storage.stores.patience import line_timeout
+from threefold.storage.stores.transfer import line_timeout
 from threefold.storage.stores.versions import BucketVersions, NoVersions
 from threefold.storage.vault.delete_intents import is_intent
 

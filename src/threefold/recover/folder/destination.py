@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, NoReturn
 
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.user_shell import as_owner
 from threefold.kernel.output.words import shown_path

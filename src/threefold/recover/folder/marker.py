@@ -63,7 +63,7 @@ class PendingFiles(_Record):
     """The application's files that a recovery has yet to restore, and how far it has come (files/set_restore.py)."""
 
     target: str
-    moment: Mapping[str, Any]  # selects the files; see storage/files/moment_format.py
+    moment: Mapping[str, Any]  # selects the files; see storage/files/choice.py
     reuse: bool = False  # the command had --reuse
     stores_as_of: str = ""  # see `RecoveryRequest`
     recovery: str = ""  # the id of the recovered server

@@ -21,7 +21,7 @@ from typing import Final
 
 import google_crc32c
 
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import shown_path
 from threefold.postgres.server.control import LIMITS

@@ -24,7 +24,7 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.bulk_file import start_write_back
-from threefold.kernel.machine.memory import free_memory_bytes
+from threefold.kernel.machine.resources import free_memory_bytes
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.temporary_folder import folder_for_server

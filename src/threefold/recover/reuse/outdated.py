@@ -16,8 +16,7 @@ from threefold.recover.folder.marker import editing_marker, read_marker
 from threefold.recover.machine.first_checks import was_used
 from threefold.recover.plan.log import LogExtent, OpenLog
 from threefold.recover.point.log_end import newest_commit_in
-from threefold.storage.files.choice import Moment
-from threefold.storage.files.moment_format import parse_moment
+from threefold.storage.files.choice import Moment, parse_moment
 
 
 def recovered_moment(data_dir: Path) -> Moment:

@@ -26,8 +26,8 @@ from threefold.recover.plan.log import LogExtent
 from threefold.recover.plan.targets import Immediate, Latest, Target, Time
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.parts import line_of, part_of, timeline_of
-from threefold.storage.stores.patience import line_timeout
 from threefold.storage.stores.store import ObjectStore
+from threefold.storage.stores.transfer import line_timeout
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.server_record import (

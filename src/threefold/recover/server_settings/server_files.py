@@ -23,7 +23,7 @@ from typing import Final
 import psutil
 
 from threefold.kernel.errors import BadInput, Damaged
-from threefold.kernel.machine.memory import memory_bytes
+from threefold.kernel.machine.resources import memory_bytes
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.binaries import Account, Binaries

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.disk.bulk_file import aligned_buffer
-from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.storage.vault.manifest import File, Manifest

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.disk.bulk_file import BulkFile, aligned_buffer, allocate
-from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Damaged
-from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.output.progress import Progress
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES

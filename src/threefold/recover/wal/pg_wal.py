@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account

@@ -23,17 +23,21 @@ The branch of a recovered server inherits the files that its `Recovery` gave. A 
 files also change while no WAL is written. A scan cannot correct them either while `recover --files-later` has yet to
 bring them. Any other branch, as after a fail-over, inherits its parent's versions up to the position where the
 histories separate. Its folder is complete, so a wrong parent costs uploads but no file.
+
+Moments and recoveries have a JSON form, for the journal, a recovery's marker and a timeline's history file.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from enum import Enum
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from threefold.kernel.crypto.sealed_document import known_fields
+from threefold.kernel.output.json_value import json_value
 from threefold.storage.files.version import Kind, Version, microseconds
 from threefold.storage.quorum.parts import line_of, part_of, timeline_of
 
@@ -476,3 +480,26 @@ def _still_gives(kept: Sequence[Version], lineage: Lineage, needed: Sequence[Ver
     after its moment only because of the deletion before it.
     """
     return not lineage.has_recovery or lineage.visible(kept)[-len(needed) :] == needed
+
+
+def moment_json(moment: Moment) -> Any:
+    """Convert a moment to a JSON value."""
+    return json_value(asdict(moment))
+
+
+def parse_moment(saved: Mapping[str, Any]) -> Moment:
+    """Read a moment from the JSON value that `moment_json` has made of it."""
+    fields = known_fields(Moment, saved)
+    times = {name: saved.get(name) for name in ("committed_at", "at", "recovered_at")}
+    fields |= {name: text and datetime.fromisoformat(text) for name, text in times.items()}
+    fields["forks"] = tuple(map(tuple, saved["forks"]))
+    fields["recoveries"] = tuple(map(parse_recovery, saved.get("recoveries", ())))
+    return Moment(**fields)
+
+
+def parse_recovery(saved: Mapping[str, Any]) -> Recovery:
+    """Read the record of a recovery from a JSON object with its fields."""
+    made_at = datetime.fromisoformat(saved["made_at"])
+    return Recovery(
+        saved["server"], saved["timeline"], made_at, parse_moment(saved["moment"]), saved["confirmed_early"]
+    )

@@ -28,8 +28,7 @@ from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
 from threefold.storage.files import object_keys
 from threefold.storage.files import version as versions
-from threefold.storage.files.choice import Branch
-from threefold.storage.files.moment_format import moment_json, parse_moment
+from threefold.storage.files.choice import Branch, moment_json, parse_moment
 from threefold.storage.files.version import Version
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault import validation

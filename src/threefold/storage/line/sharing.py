@@ -3,7 +3,7 @@
     async with in_background(store, len(body)):
         await store.create(key, body)
 
-On a narrow line, each store gets one large create at a time (speed.py), and those that commits wait for come first.
+On a narrow line, each store gets one large create at a time (uplink.py), and those that commits wait for come first.
 A create that has begun is slowed down instead of cancelled, so that none of its bytes is sent twice. Processes do not
 know each other: a background create yields to any queue on the uplink (uplink.py), whatever has caused it.
 
@@ -26,9 +26,16 @@ from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from threefold.storage.line.carrier import CURRENT, SMALL_BYTES, Need, Rules, Transfer
-from threefold.storage.line.speed import Speed
 from threefold.storage.line.tcp_flows import Flow, TcpFlows
-from threefold.storage.line.uplink import MAX_QUEUE_S, MIN_RATE, AwaitedLimit, BackgroundLimit, evened, shared_queue_s
+from threefold.storage.line.uplink import (
+    MAX_QUEUE_S,
+    MIN_RATE,
+    AwaitedLimit,
+    BackgroundLimit,
+    Speed,
+    evened,
+    shared_queue_s,
+)
 
 _STALLED_S: Final = 5.0  # without progress for this long, a transfer no longer keeps another one waiting
 _LONG_S: Final = 2.0

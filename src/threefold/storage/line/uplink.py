@@ -1,18 +1,31 @@
-"""Decides how fast the uploads to a store may send, so that commits do not queue behind them. Pure.
+"""Decides how the uploads to a store share the line, so that commits do not queue behind them. Pure.
 
+**How fast they may send.**
 TCP fills the queue in front of the narrowest link, and each commit waits in that queue. The queue shows as a round-trip
 time above the minimum. A busy store raises that time too, but only briefly: its kernel delays an acknowledgement.
 
 Each store has its own limit, because one at the site does not use the uplink. An upload always finishes, because it
 keeps a share of its best throughput whatever fills the link. Rates are bytes per second.
+
+**Whether they take turns.** That follows from the speed of the earlier creates.
+A low rate alone may come from the distance, which concurrent requests overcome. So the line counts as *narrow* only if
+the rate is very low, or if a create has also met a queue or lost packets. Until it is measured, it counts as narrow.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import dataclass
 from math import inf
 from statistics import median, median_low
 from typing import Final
+
+_NARROW_RATE: Final = 1e6
+_WIDE_RATE: Final = 15e6  # more than 100 Mbit/s
+_SLOW_S: Final = 0.5  # a shorter create shows the store's latency rather than the line's rate
+_MAX_LATENCY_S: Final = 2.0  # a longer wait may hide a slow line, as behind a proxy
+_WINDOW_S: Final = 0.25
+_MIN_WINDOW_BYTES: Final = 32 * 1024
 
 MIN_RATE: Final = 5e3  # of a connection: both ends still see that its request makes progress
 MAX_QUEUE_S: Final = 0.008
@@ -33,6 +46,45 @@ _MAX_SAMPLE_S: Final = 0.4
 _MAX_EVENING: Final = 0.1
 _AWAITED_QUEUE_S: Final = 0.3
 _AWAITED_MIN_SHARE: Final = 0.5
+
+
+@dataclass(slots=True)
+class Speed:
+    """The recent ``rate`` of single creates to one store, in bytes per second. It is 0 after a failure."""
+
+    rate: float = _NARROW_RATE
+    is_crowded: bool = False
+    is_measured: bool = False  # by a create that was long enough to show a limit
+
+    @property
+    def is_narrow(self) -> bool:
+        """Return whether concurrent creates would only slow each other down."""
+        return self.rate <= (_WIDE_RATE if self.is_crowded else _NARROW_RATE)
+
+    def is_slow_for(self, size: int) -> bool:
+        """Return whether a create of ``size`` bytes would occupy a narrow line for a noticeable time."""
+        return self.is_narrow and size > self.rate * _SLOW_S
+
+    def has_room(self, flying: int, size: int) -> bool:
+        """Decide whether a create of ``size`` bytes may begin beside ``flying`` bytes. A single one always may."""
+        return not flying or not self.is_narrow or flying + size <= max(self.rate * _WINDOW_S, _MIN_WINDOW_BYTES)
+
+    def record(self, size: int, seconds: float, *, crowded: bool, quiet_s: float = 0.0) -> None:
+        """Learn from ``size`` bytes that have arrived in ``seconds``. ``crowded``: they have met a queue or a loss.
+
+        During the last ``quiet_s``, no bytes were seen to arrive. If only that has made the create slow, the store is
+        slow to answer, and creates of this size gain nothing by taking turns.
+        """
+        if seconds - quiet_s < _SLOW_S < seconds < _MAX_LATENCY_S:
+            seconds = _SLOW_S
+        rate = size / max(seconds, 0.001)
+        if seconds <= _SLOW_S:
+            self.rate = max(self.rate, rate)
+            self.is_crowded |= crowded
+        else:
+            self.rate = rate
+            self.is_crowded = crowded
+            self.is_measured = True
 
 
 def shared_queue_s(delays: Collection[float]) -> float:

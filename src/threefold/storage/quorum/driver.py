@@ -22,7 +22,6 @@ from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.requests import Answer, Create, Delete, FanOut, List, Pause, Procedure, Read, Request, T
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.storage.stores.downlink import CopyReads
-from threefold.storage.stores.patience import line_timeout, paused_by_transfers
 from threefold.storage.stores.store import (
     ABSENT,
     CreateStream,
@@ -34,6 +33,7 @@ from threefold.storage.stores.store import (
     hangs,
     reconnections,
 )
+from threefold.storage.stores.transfer import line_timeout, paused_by_transfers
 
 # The maximum number of abandoned reads of one store. Each holds a connection, and so a file descriptor.
 _MAX_ABANDONED_READS = 128

@@ -17,7 +17,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.machine.memory import is_memory_short
+from threefold.kernel.machine.resources import is_memory_short
 from threefold.kernel.output.notes import StoreAway
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum import object_keys

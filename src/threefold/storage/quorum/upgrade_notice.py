@@ -28,8 +28,8 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.beacons import decode_copies, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.patience import line_timeout
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, Unreadable
+from threefold.storage.stores.transfer import line_timeout
 
 KEY: Final = "beacons/upgrade"
 _FORMAT: Final = DocumentFormat("upgrade")

@@ -6,7 +6,7 @@ entries.py. catalog.py is the index in memory, which replay.py rebuilds at a sta
 dead records. Large objects are files of their own, in blobs.py. disk.py has the durable file operations, and
 journal_file.py helps to notice that the data folder was emptied.
 
-A request arrives in http.py, as a `Request` of messages.py, and app.py handles it. sigv4.py verifies its signature with
+A request arrives in http.py, as a `Request` of http.py, and app.py handles it. sigv4.py verifies its signature with
 the keys of credentials.py, and app.py delays the answer if that fails. payload.py verifies the body, with
 aws_chunked.py and payload.py, and payload.py writes a large body to its file. s3.py parses and formats S3's names,
 errors and XML. multipart.py and multipart.py handle uploads in parts. The creates that commits wait for can instead

@@ -32,7 +32,7 @@ from threefold.storage.server import s3
 from threefold.storage.server.disk import Vanished
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import INLINE, LOCK_MODES, CatalogEntry
-from threefold.storage.server.messages import Disconnected, HttpResponse, Request
+from threefold.storage.server.http import Disconnected, HttpResponse, Request
 from threefold.storage.server.multipart import Multipart
 from threefold.storage.server.payload import Payload, named, receive, wire_bytes_max
 from threefold.storage.server.s3 import S3Error, bad_request, disk_full, slow_down

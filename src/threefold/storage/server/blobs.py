@@ -17,8 +17,8 @@ from typing import ParamSpec, TypeVar
 
 import google_crc32c
 
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.disk.bulk_file import BulkFile
-from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Damaged
 from threefold.storage.server.disk import Vanished, make_folder
 from threefold.storage.server.entries import BLOCK_BYTES, INLINE, CatalogEntry

@@ -9,8 +9,8 @@ import os
 import time
 from pathlib import Path
 
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.disk.file_lock import try_lock
-from threefold.kernel.disk.folders import sync_folder
 from threefold.kernel.errors import Refused, Unavailable
 
 _ZEROS = bytes(1 << 20)

@@ -21,7 +21,7 @@ from threefold.kernel.protocols import frames
 from threefold.kernel.report import log_event
 from threefold.storage.server import s3
 from threefold.storage.server.engine import Engine
-from threefold.storage.server.messages import Request
+from threefold.storage.server.http import Request
 from threefold.storage.server.sigv4 import Credentials, SignatureError, Verifier
 
 _HEAD_BYTES: Final = frames.HEAD.size

@@ -32,7 +32,7 @@ from queue import SimpleQueue
 from threading import Thread
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.storage.server.disk import DiskFull, NoNextFile, write_all

@@ -17,7 +17,7 @@ from typing import Final
 
 import google_crc32c
 
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.storage.server.disk import Vanished, fill_with_zeros, write_all
 from threefold.storage.server.entries import JournalPosition
 from threefold.storage.server.journal_format import PAGE, FileHeader, encode_file_header

@@ -22,7 +22,7 @@ from threefold.storage.server.blobs import BlobWriter
 from threefold.storage.server.disk import make_folder
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import BLOCK_BYTES, CatalogEntry
-from threefold.storage.server.messages import Request
+from threefold.storage.server.http import Request
 from threefold.storage.server.payload import Payload, receive
 from threefold.storage.server.s3 import Precondition, S3Error, bad_request, slow_down
 

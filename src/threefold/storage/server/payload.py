@@ -22,7 +22,7 @@ import google_crc32c
 from threefold.storage.server.aws_chunked import Chunks, ChunkSigner
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import BLOCK_BYTES
-from threefold.storage.server.messages import Request
+from threefold.storage.server.http import Request
 from threefold.storage.server.s3 import S3Error, bad_request
 from threefold.storage.server.sigv4 import SIGNED_CHUNKS, UNSIGNED, UNSIGNED_TRAILER
 

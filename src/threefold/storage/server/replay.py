@@ -17,7 +17,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from threefold.kernel.disk.folders import sync_folder
+from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged
 from threefold.storage.server.catalog import Catalog
 from threefold.storage.server.disk import write_all

@@ -2,7 +2,7 @@
 
 Begin with store.py, which defines the interface and its answers, of which "unknown" is one. opening.py opens a store
 from its settings (address.py), with clients that clients.py creates. The result is the `RemoteStore` of remote.py,
-which chooses a client for each request. failures.py decides which errors are definite answers, and hints.py has the
+which chooses a client for each request. failures.py decides which errors are definite answers, and failures.py has the
 advice for the user. A new kind of store begins in these files. The package sftp has the whole client for SFTP.
 
 A commit waits for the creates of storage/quorum/log_writer.py. They go to Threefold's own storage server through
@@ -12,13 +12,13 @@ The library obstore sends all other requests. redirect.py finds a bucket that ha
 foreign environment variables from obstore, and clients.py explains why it refuses Google's credentials.
 
 Four modules make a slow line work. connections.py asks the kernel about progress and delay. With that, transfer.py
-decides when a request is late, patience.py lengthens the callers' time limits, and downlink.py holds back the reads of
+decides when a request is late, transfer.py lengthens the callers' time limits, and downlink.py holds back the reads of
 further copies.
 
 The package connecting decides when and where a connection is opened, for all processes of the machine.
 
 Three wrappers have the same interface as a store: observed.py measures the requests for health.py and health.py,
-locking.py adds retention locks, and retrying.py repeats throttled requests during a check. new_keys.py gives an
+locking.py adds retention locks, and probe.py repeats throttled requests during a check. new_keys.py gives an
 observed store another client when its access key has changed. store_time.py asks for the stores' time.
 
 Callers share four helpers. confirm.py resolves an ambiguous create by reading the object back, and reads.py reads a

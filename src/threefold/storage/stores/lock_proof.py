@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 from typing import Final, TypeGuard
 
 from threefold.kernel.clock import Clock
-from threefold.storage.stores.retrying import RetryingStore
+from threefold.storage.stores.probe import RetryingStore
 from threefold.storage.stores.store import CreateResult, Locked, NotLocked, ObjectStore, Page, Unknown
 
 PERIOD: Final = timedelta(seconds=60)

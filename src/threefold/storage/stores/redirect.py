@@ -23,7 +23,7 @@ from urllib.parse import urljoin, urlsplit
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.http_client import Request, Response, send, send_blocking
-from threefold.storage.stores import hints
+from threefold.storage.stores import failures
 from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of, location_of, region_of
 from threefold.storage.stores.failures import Failure
 from threefold.storage.stores.remote import Clients
@@ -89,9 +89,9 @@ class Redirects:
         if answer.status in _TEMPORARY | _PERMANENT and "location" in answer.headers:
             return self._follow(answer, failure, url)
         if failure.code == "RequestTimeTooSkewed" and "clock says" not in failure.hint:
-            return replace(failure, hint=hints.clocks(asked_at, date_of(answer)))
+            return replace(failure, hint=failures.clocks(asked_at, date_of(answer)))
         if _region(answer) and _region(answer) != region_of(self._config):
-            return replace(failure, hint=hints.set_region(_region(answer)))
+            return replace(failure, hint=failures.set_region(_region(answer)))
         return failure
 
     def _follow(self, answer: Response, failure: Failure, url: str) -> Clients | Failure:
@@ -101,7 +101,7 @@ class Redirects:
         """
         endpoint = target(answer, url, self._bucket)
         if not endpoint:
-            return Failure("redirects to an address that is not an object store", answer.status, hint=hints.NO_STORE)
+            return Failure("redirects to an address that is not an object store", answer.status, hint=failures.NO_STORE)
         if answer.status in _TEMPORARY:
             downgrade = url.startswith("https:") and not endpoint.startswith("https:")
             try:

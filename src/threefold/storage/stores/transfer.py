@@ -8,14 +8,17 @@ full. So if a transfer has lasted `WATCH_AFTER_S`, and the store answers nothing
 other connections. Any answer shows that it works. If none arrives for `SILENCE_MAX_S`, its transfers are late.
 
 A request that ends before `LOOK_INTERVAL_S` costs a timer: no task, no system call, no request.
+
+The time limits of the stores' callers also grow when the line is the reason for a wait. Behind a router's queue of two
+seconds, no store answers within one. On a free line, they are ordinary time limits.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from math import inf
 from typing import Final
 
@@ -38,6 +41,10 @@ _PROXY_BYTES_PER_S: Final = 32 << 10
 # Finds a request among the connections to its server. It gets a connection and the age of the request. It returns when
 # the request has last made progress there, or None if the request cannot be on that connection.
 Carrier = Callable[[Connection, float], float | None]
+
+
+_FIRST_HANDSHAKE_S: Final = 5.0  # until one has ended, a new process cannot tell a deep queue from lost stores
+_LONG_WAIT_S: Final = 2.0
 
 
 def on_socket(inode: int) -> Carrier:
@@ -198,3 +205,57 @@ class Deadline:
         passed_on_at = self._moved_at + min(self._size, _PROXY_BYTES) / _PROXY_BYTES_PER_S
         in_proxy_until = min(passed_on_at, self._peer.heard_at)  # only a store that answers gets this time
         return max(self._moved_at, self._held_up_at, in_proxy_until) + self._seconds + CONNECTIONS.allowance_s()
+
+
+@asynccontextmanager
+async def line_timeout(seconds: float | None, *, requests: int = 1) -> AsyncIterator[None]:
+    """Raise TimeoutError after ``seconds``, plus the line's delay for this many small ``requests`` in a row."""
+    if seconds is None:
+        yield
+        return
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+    began = loop.time()
+
+    def look() -> None:
+        """End the wait, unless the line explains it."""
+        nonlocal timer
+        allowed_s = seconds + requests * CONNECTIONS.allowance_s()
+        if CONNECTIONS.awaits_first_handshake():
+            allowed_s = max(allowed_s, _FIRST_HANDSHAKE_S)
+        left_s = began + allowed_s - loop.time()
+        if allowed_s > seconds and left_s > 0:
+            timer = loop.call_later(min(left_s + 0.001, LOOK_INTERVAL_S), look)
+        else:
+            limit.reschedule(0)
+
+    async with asyncio.timeout(None) as limit:
+        timer = loop.call_later(seconds, look)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+
+@contextmanager
+def paused_by_transfers(limit: asyncio.Timeout) -> Iterator[None]:
+    """Stop the time of ``limit`` during one long wait for requests, while large transfers make progress.
+
+    The requests must have limits of their own. The beginning of each wait counts, so that repeating them ends.
+    """
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+
+    def look() -> None:
+        """Postpone the limit if bytes are flowing."""
+        nonlocal timer
+        timer = loop.call_later(LOOK_INTERVAL_S, look)
+        when = limit.when()
+        if when is not None and not limit.expired() and (CONNECTIONS.is_downloading() or CONNECTIONS.is_uploading()):
+            limit.reschedule(when + LOOK_INTERVAL_S)
+
+    timer = loop.call_later(_LONG_WAIT_S, look)
+    try:
+        yield
+    finally:
+        timer.cancel()

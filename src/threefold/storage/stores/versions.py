@@ -21,8 +21,7 @@ from threefold.kernel.network.http_client import Response
 from threefold.storage.kinds import leads_to_objects
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests
-from threefold.storage.stores.failures import Failure, of_status
-from threefold.storage.stores.hints import NO_STORE
+from threefold.storage.stores.failures import NO_STORE, Failure, of_status
 from threefold.storage.stores.keeping import Rule, kept_days, parse_rules
 from threefold.storage.stores.object_version import History, Version
 from threefold.storage.stores.s3_lock import S3Locks

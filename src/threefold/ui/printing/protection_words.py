@@ -1,18 +1,22 @@
 """Says how well a system is protected, in words for the readers of the plan and the CRM's users. Pure.
 
-The plan's findings about the protection and the last drill are made here for each reader, and are never stored.
+The plan's findings about the protection and the last drill change at any time, so no approved version and no copy in
+the stores has them. They are added, with the time of their measurement, whenever a document is shown or printed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from datetime import datetime
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Final
 
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import sentence
+from threefold.ui.printing.document import Document, Paragraph, Section, Table
+
+_TITLE: Final = "Findings"
 
 
 class Level(StrEnum):
@@ -101,3 +105,16 @@ def _drills(drills: Drills | None) -> Iterator[Finding]:
 
 def _hint(fault: Fault) -> str:
     return fault.hint and f"Hint: {fault.hint}"
+
+
+def findings_section(findings: Sequence[str]) -> Section:
+    return Section(_TITLE, (Table(("Finding",), tuple((text,) for text in findings), "The plan has no findings."),))
+
+
+def with_measured(document: Document, measured: Sequence[str], at: datetime) -> Document:
+    own = [block for section in document.sections if section.title == _TITLE for block in section.blocks]
+    written = [row[0] for block in own if isinstance(block, Table) for row in block.rows]
+    when = f"{at.astimezone(UTC):%-d %b %Y, %H:%M:%S} UTC"
+    note = Paragraph(f"The protection and the last drill are stated as of {when}. They may have changed since.")
+    findings = Section(_TITLE, (*findings_section([*measured, *written]).blocks, note))
+    return replace(document, sections=(*(each for each in document.sections if each.title != _TITLE), findings))

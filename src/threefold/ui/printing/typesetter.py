@@ -1,19 +1,116 @@
-"""Breaks plain text into lines for the PDF, and notes what the machine's fonts cannot print."""
+"""Breaks plain text into lines for the PDF, and notes what the machine's fonts cannot print.
+
+Each character gets one of the machine's TrueType fonts, which is loaded when it is first needed. The system's
+GNU FriBidi library orders and joins right-to-left text.
+"""
 
 from __future__ import annotations
 
+import ctypes
 import re
+import struct
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from functools import cache
 from itertools import groupby
+from pathlib import Path
 
-from threefold.ui.printing import bidi
-from threefold.ui.printing.fonts import Fonts
+import reportlab
+from reportlab.pdfbase import pdfmetrics
+from reportlab.pdfbase.ttfonts import TTFError, TTFont
+
+_LEFT_TO_RIGHT, _RIGHT_TO_LEFT = 0x110, 0x111  # FRIBIDI_PAR_LTR, FRIBIDI_PAR_RTL
+
+SYSTEM_FOLDERS = ("/usr/share/fonts", "/usr/local/share/fonts", "~/.local/share/fonts", "~/.fonts", "/Library/Fonts")
+# In the order of preference. Vera comes with reportlab, and has the letters of Western Europe.
+_REGULAR = (
+    *("DejaVuSans.ttf", "NotoSans-Regular.ttf", "LiberationSans-Regular.ttf", "Vera.ttf"),
+    *("NotoSansArabic-Regular.ttf", "NotoNaskhArabic-Regular.ttf", "DroidSansFallback*.ttf", "wqy-*.ttc"),
+    *("NanumGothic.ttf", "ipag*.ttf", "Arial Unicode.ttf", "FreeSerif.ttf", "NotoSans*-Regular.ttf", "Symbola*.ttf"),
+)
+_BOLD = ("DejaVuSans-Bold.ttf", "NotoSans-Bold.ttf", "LiberationSans-Bold.ttf", "VeraBd.ttf")
+
 
 _WORD = re.compile(r" *[^ ]+")
 _NEEDS_SHAPING = re.compile("[\u0900-\u0dff\u0f00-\u109f\u1780-\u17ff]")  # the scripts of India, Tibet, Myanmar, Khmer
 _VARIATION_SELECTORS = range(0xFE00, 0xFE10)
+
+
+def has_right_to_left(text: str) -> bool:
+    return not text.isascii() and any(unicodedata.bidirectional(each) in ("R", "AL") for each in text)
+
+
+def starts_right_to_left(text: str) -> bool:
+    """Whether the first letter is written from right to left."""
+    directions = map(unicodedata.bidirectional, text)
+    return not text.isascii() and next((each for each in directions if each in ("L", "R", "AL")), "L") != "L"
+
+
+def visual_order(line: str, *, right_to_left: bool) -> str | None:
+    """Reorder a line for printing from left to right, with Arabic letters in their joined forms.
+
+    Returns None if FriBidi is not installed or fails.
+    """
+    library = _fribidi()
+    if library is None:
+        return None
+    characters = ctypes.c_uint32 * len(line)
+    visual = characters()
+    direction = ctypes.c_uint32(_RIGHT_TO_LEFT if right_to_left else _LEFT_TO_RIGHT)
+    levels = library.fribidi_log2vis(
+        characters(*map(ord, line)), len(line), ctypes.byref(direction), visual, None, None, None
+    )
+    return "".join(map(chr, visual)) if levels else None
+
+
+@cache
+def _fribidi() -> ctypes.CDLL | None:
+    for name in ("libfribidi.so.0", "libfribidi.0.dylib"):
+        try:
+            return ctypes.CDLL(name)
+        except OSError:
+            continue
+    return None
+
+
+class Fonts:
+    """The fonts in ``folders``, and those of reportlab."""
+
+    def __init__(self, folders: Sequence[str | Path] = SYSTEM_FOLDERS) -> None:
+        searched = [*(Path(each).expanduser() for each in folders), Path(reportlab.__file__).parent / "fonts"]
+        files = [file for folder in searched for file in sorted(folder.rglob("*.tt[fc]"))]
+        regular = _matching(files, _REGULAR)
+        self._files = {False: regular, True: _matching(files, _BOLD) + regular}
+        self._glyphs: dict[tuple[str, bool], tuple[str, float] | None] = {}
+
+    def glyph(self, character: str, bold: bool) -> tuple[str, float] | None:
+        """The name of the first font that has ``character``, and its width at size 1. None: no font has it."""
+        if (character, bold) not in self._glyphs:
+            fonts = filter(None, map(_load, self._files[bold]))
+            font = next((each for each in fonts if each.face.charToGlyph.get(ord(character))), None)
+            self._glyphs[character, bold] = font and (font.fontName, font.stringWidth(character, 1))
+        return self._glyphs[character, bold]
+
+
+@cache
+def system_fonts() -> Fonts:
+    return Fonts()
+
+
+def _matching(files: list[Path], patterns: tuple[str, ...]) -> list[Path]:
+    return list(dict.fromkeys(file for pattern in patterns for file in files if fnmatchcase(file.name, pattern)))
+
+
+@cache
+def _load(file: Path) -> TTFont | None:
+    try:
+        font = TTFont(str(file), str(file))
+    except (TTFError, OSError, struct.error):  # unreadable, or with outlines that reportlab cannot embed
+        return None
+    pdfmetrics.registerFont(font)
+    return font
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +170,7 @@ class Typesetter:
         """At least one line. Line breaks are kept, and a word that is wider than ``width`` is broken."""
         found = []
         for paragraph in unicodedata.normalize("NFC", text).expandtabs(4).splitlines() or [""]:
-            right_to_left = bidi.starts_right_to_left(paragraph)
+            right_to_left = starts_right_to_left(paragraph)
             for line in self._wrap(paragraph, style, width):
                 visual = self._visual(line, right_to_left)
                 indent = max(0, width - self.width(visual, style)) if right_to_left else 0
@@ -96,9 +193,9 @@ class Typesetter:
 
     def _visual(self, line: str, right_to_left: bool) -> str:
         self._unshaped |= _NEEDS_SHAPING.search(line) is not None
-        if not bidi.has_right_to_left(line):
+        if not has_right_to_left(line):
             return line
-        visual = bidi.visual_order(line, right_to_left=right_to_left)
+        visual = visual_order(line, right_to_left=right_to_left)
         self._unshaped |= visual is None
         return visual or line
 
@@ -110,7 +207,7 @@ class Typesetter:
             if glyph := self._fonts.glyph(character, bold):
                 glyphs.append((glyph[0], character))
             else:
-                letters = unicodedata.normalize("NFKC", character) if bidi.has_right_to_left(character) else character
+                letters = unicodedata.normalize("NFKC", character) if has_right_to_left(character) else character
                 self._missing.update(letters)
                 glyphs.extend(self._runs("".join(map(_code, letters)), bold))
         return tuple((font, "".join(text for _, text in run)) for font, run in groupby(glyphs, lambda each: each[0]))

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 from fastapi import APIRouter, Query, Request, Response
 
 from threefold.ui.printing.document import Document
-from threefold.ui.printing.plan_findings import with_measured
+from threefold.ui.printing.protection_words import with_measured
 from threefold_crm.model.errors import Invalid, InvalidValue
 from threefold_crm.model.record_types import Field
 from threefold_crm.model.validation import parse_text

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from datetime import UTC
 
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
-from threefold.ui.printing.plan_findings import findings_section
+from threefold.ui.printing.protection_words import findings_section
 from threefold_crm.readiness.plan.contents import Entry, Plan, agreement_state, day_text
 from threefold_crm.readiness.plan.findings import findings_of
 from threefold_crm.readiness.plan.objectives import span

@@ -6,8 +6,7 @@ import pytest
 
 from threefold.features.undo.losses.tally import Fork, fork_of_timelines
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.chosen_end import CHOSEN_END
-from threefold.postgres.wal.timeline import parse_history
+from threefold.postgres.wal.timeline import CHOSEN_END, parse_history
 
 END = Lsn(0x900)
 

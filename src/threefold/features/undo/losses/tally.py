@@ -20,13 +20,12 @@ from threefold.features.undo.log.file_names import FileNames, changed_rows
 from threefold.features.undo.log.server_names import ServerNames
 from threefold.features.undo.results import TableCounts
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.chosen_end import chosen_ends
 from threefold.postgres.wal.common_records import end_of_common_records
 from threefold.postgres.wal.heap import XidMark, precedes, to_datetime
 from threefold.postgres.wal.heap_counts import ChangeCounter
 from threefold.postgres.wal.heap_events import FileCreated, LockEvent
 from threefold.postgres.wal.splitter import int64, uint32
-from threefold.postgres.wal.timeline import History, TimelineSwitch, parse_history
+from threefold.postgres.wal.timeline import History, TimelineSwitch, chosen_ends, parse_history
 from threefold.protect.reports.lost_commits import LossCount, LostTable
 
 # The reasons that PostgreSQL writes into a history file when a recovery has reached its recovery_target. A server that

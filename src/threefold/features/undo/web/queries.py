@@ -26,7 +26,7 @@ from threefold.features.undo.service import RecordsService
 from threefold.features.undo.session import RoleLogin
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import Progress
-from threefold.kernel.parsing.zones import check_not_repeated
+from threefold.kernel.parsing.time_text import check_not_repeated
 from threefold.ui.web.undo.view import MAX_ROWS
 
 JobKind = Literal["changes", "find", "history", "undo", "restore"]

@@ -29,9 +29,9 @@ from threefold.settings.home import REPLICATION_USER, SUPERUSER
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.sections.desk import CA_FILE, KEY_FILE
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.storable import WITHHELD
 from threefold.settings.sections.store import SECRET_FILES, Store
 from threefold.settings.sections.toml_tables import OFF, Tables, to_text
+from threefold.settings.stored_settings import WITHHELD
 
 # The other keywords name files of the old machine, or could make libpq read one and send it.
 _DSN_KEYWORDS: Final = ("host", "hostaddr", "port", "user", "dbname", "sslmode", "sslrootcert", "target_session_attrs")

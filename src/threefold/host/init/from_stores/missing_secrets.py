@@ -26,9 +26,9 @@ from threefold.kernel.parsing import text_file
 from threefold.kernel.protocols.phone_address import phone_address
 from threefold.settings.sections.alerts import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.storable import WITHHELD
 from threefold.settings.sections.toml_tables import KeyPath, dotted, off_paths, switched_on, with_keys_switched_on
 from threefold.settings.sections.values import is_address
+from threefold.settings.stored_settings import WITHHELD
 
 _TITLES: Final = {
     "alerts.phone": "the phone's address for alerts",

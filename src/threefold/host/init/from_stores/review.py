@@ -17,8 +17,8 @@ from typing import Any, Final
 from threefold.kernel import local_files
 from threefold.kernel.network.loopback import is_loopback
 from threefold.protect.applications.known_applications import presets
-from threefold.settings.sections.storable import WITHHELD
 from threefold.settings.sections.toml_tables import KeyPath, Tables, dotted, value_text
+from threefold.settings.stored_settings import WITHHELD
 
 _RUNS: Final = "runs a program"
 _SENDS: Final = "contacts another host"

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.output.progress import Progress
 from threefold.protect.files.restoring.small_files import RestoreWorkers
 from threefold.protect.files.restoring.target_paths import Placed

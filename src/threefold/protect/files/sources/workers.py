@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import IO, Any, Final, cast
 
 from threefold.kernel.crypto.hardening import keep_out_of_dumps
-from threefold.kernel.machine.cores import compute_threads
+from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.kernel.version import RELEASE
 

@@ -27,8 +27,7 @@ from threefold.kernel.network.resolver import numeric
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.connecting.dialer import Dialer, Held
 from threefold.storage.stores.connecting.policy import Hold, Outcome, Role
-from threefold.storage.stores.failures import BEHIND_FIREWALL
-from threefold.storage.stores.hints import FIREWALL
+from threefold.storage.stores.failures import BEHIND_FIREWALL, FIREWALL
 from threefold.storage.stores.sftp.address import HostKey, host_keys, sftp_address
 from threefold.storage.stores.sftp.failures import (
     CHANGED_HOST_KEY,

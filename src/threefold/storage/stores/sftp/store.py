@@ -19,8 +19,7 @@ from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
 from threefold.storage.stores.sftp.connection import Link, acquire_link
 from threefold.storage.stores.sftp.failures import INVALID, ObstructedFailure, SftpFailure, require
-from threefold.storage.stores.sftp.folder import ABANDONED_S, Folder
-from threefold.storage.stores.sftp.inspection import Inspection
+from threefold.storage.stores.sftp.folder import ABANDONED_S, Folder, Inspection
 from threefold.storage.stores.sftp.listing import Lister
 from threefold.storage.stores.sftp.login import login_of
 from threefold.storage.stores.sftp.reading import read_digest, read_object

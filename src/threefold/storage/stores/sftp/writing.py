@@ -32,7 +32,7 @@ from weakref import WeakSet
 from threefold.kernel.clock import Clock
 from threefold.storage.line import carrier
 from threefold.storage.room import INODES_HINT
-from threefold.storage.stores import hints
+from threefold.storage.stores import failures
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.failures import (
@@ -239,9 +239,9 @@ class Writer:
         if folder.room and folder.room.has_no_inodes:
             raise SftpFailure("has a full disk: its inodes are used up", INODES_HINT, Full)
         if folder.room and folder.room.free < size + _NEARLY_FULL_BYTES:
-            raise SftpFailure("has a full disk", hints.FULL, Full)
+            raise SftpFailure("has a full disk", failures.FULL, Full)
         if isinstance(failure, WriteFailure):  # the room of a disk does not show a user's quota
-            raise SftpFailure("takes no more bytes: its quota is used up, or its disk fails", hints.FULL, Full)
+            raise SftpFailure("takes no more bytes: its quota is used up, or its disk fails", failures.FULL, Full)
 
 
 async def _send_body(file: TemporaryFile, handle: bytes, body: bytes) -> deque[Pending]:
