@@ -213,7 +213,7 @@ class Monitor:
 
     @property
     def is_calm(self) -> bool:
-        """Tell whether everything has worked for long enough that the monitor sends fewer requests (monitor.py)."""
+        """Tell whether everything has worked for long enough that the monitor sends fewer requests."""
         return not self._stores.doubt.is_set()
 
     async def while_calm(self, seconds: float) -> None:

@@ -117,7 +117,7 @@ def _login_json(error: ThreefoldError) -> Json:
 
 
 def to_json(result: Any) -> Json:
-    """Convert a dataclass of undo/results.py to a dictionary with the types that a JSON parser returns."""
+    """Convert a result of the records service to a dictionary with the types that a JSON parser returns."""
     return asdict(result, dict_factory=lambda pairs: {name: _json_value(value) for name, value in pairs})
 
 
