@@ -11,7 +11,7 @@ Read in this order:
    continues where the copy has stopped. rows/bridge.py applies the transactions at which the worker fails.
 3. maintenance.py follows the source's schema with schema/sync.py, keeps the publication complete (publication.py), and
    has rows/table_check.py compare and load the pending tables.
-4. relay/server.py and relay/server.py pass the changes to the worker, and its confirmations back to the source.
+4. relay.py and relay.py pass the changes to the worker, and its confirmations back to the source.
 5. observation.py measures the copy, assessment.py judges it, and follower.py repeats both for the metrics.
 
 All of them use the sessions of session.py, the names of config.py, the tables as catalog.py reads them, and the records

@@ -31,7 +31,7 @@ from threefold.features.managed_database.databases import CopyDatabases
 from threefold.features.managed_database.maintenance import CopyComplete, Maintenance
 from threefold.features.managed_database.observation import CopyFacts, publish_complete_at, read_copy, read_source
 from threefold.features.managed_database.publication import Publication
-from threefold.features.managed_database.relay.server import Relay
+from threefold.features.managed_database.relay import Relay
 from threefold.features.managed_database.rows.table_check import TableCheck
 from threefold.features.managed_database.schema.sync import SchemaSync
 from threefold.features.managed_database.session import Session, message_of, on_copy, on_source, until_first

@@ -10,7 +10,7 @@ import psycopg
 from threefold.features.managed_database import state
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.continuity import CannotContinue, Continuity, Received
-from threefold.features.managed_database.relay.server import Relay
+from threefold.features.managed_database.relay import Relay
 from threefold.features.managed_database.rows import bridge
 from threefold.features.managed_database.session import Session, message_of
 from threefold.features.managed_database.subscription import Subscription, enable_failover, slot_status

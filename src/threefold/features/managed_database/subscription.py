@@ -1,7 +1,7 @@
 """The copy's subscription and its slot on the source.
 
 The source may learn a position only when two stores have every change before it. A worker that connects through the
-relay commits without waiting, and the relay delays its confirmations (`relay/server.py`).
+relay commits without waiting, and the relay delays its confirmations (`relay.py`).
 
 A worker that connects directly has ``synchronous_commit = on``: it waits in each commit, and sends no feedback while it
 waits. But a worker that ends during that wait leaves its transaction committed locally, and the next worker would
@@ -26,7 +26,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.features.managed_database import state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.relay.server import HOST_PREFIX, Relay
+from threefold.features.managed_database.relay import HOST_PREFIX, Relay
 from threefold.features.managed_database.session import Session, on_source
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable
