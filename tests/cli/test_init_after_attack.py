@@ -18,7 +18,7 @@ from threefold.cli.init.after_attack import _renewed_keys
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.host.init.create import write_secret
-from threefold.host.init.from_stores.missing_secrets import waiting_settings
+from threefold.host.init.from_stores.waiting_settings import waiting_settings
 from threefold.kernel.errors import BadInput, Refused
 from threefold.protect.files.restoring.hold import Hold, hold_file, read_hold, write_hold
 from threefold.settings.sections.sections import load

@@ -24,7 +24,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, Cluster, cluster
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
-from threefold.host.init.for_database import samples, trial
+from threefold.host.init.for_database import samples, store_trial
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.protect.applications import known_applications
@@ -84,10 +84,12 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     monkeypatch.setitem(known_applications.presets(), "redmine", replace(redmine, files=moved))
     (tmp_path / "empty").mkdir()
 
-    async def untested(settings: Settings, _: object) -> dict[str, trial.StoreTrial]:
-        return {store.name: trial.StoreTrial(0.001) for store in settings.store}
+    async def untested(settings: Settings, _: object) -> dict[str, store_trial.StoreTrial]:
+        return {store.name: store_trial.StoreTrial(0.001) for store in settings.store}
 
-    monkeypatch.setattr(trial, "_test_stores", untested)  # these addresses get no request; see test_init_stores.py
+    monkeypatch.setattr(
+        store_trial, "_test_stores", untested
+    )  # these addresses get no request; see test_init_stores.py
 
     def run(database: str | None, **options: Any) -> tuple[dict[str, Any], Settings]:
         init(InitOptions(folder=tmp_path / "dr", database=database, as_json=True, **options))

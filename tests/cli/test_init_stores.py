@@ -18,10 +18,10 @@ from tests.support.storage.store_servers import ACCOUNT
 from threefold.cli.init import database
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
-from threefold.host.init.for_database import trial
+from threefold.host.init.for_database import store_trial
+from threefold.host.init.for_database.database_login import DatabaseLogin
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.login import DatabaseLogin
-from threefold.host.init.for_database.stores import bucket_of, stores_of
+from threefold.host.init.for_database.store_choice import bucket_of, stores_of
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.opening import open_store
 
@@ -109,7 +109,7 @@ def test_an_interrupted_test_leaves_no_folder(run: Init, tmp_path: Path, monkeyp
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(trial, "_test_stores", interrupt)
+    monkeypatch.setattr(store_trial, "_test_stores", interrupt)
     with pytest.raises(KeyboardInterrupt):
         run(*URLS)
     assert not list(tmp_path.glob("*dr*"))

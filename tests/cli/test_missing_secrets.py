@@ -15,10 +15,10 @@ from tests.support.plain_output import unwrapped
 from threefold.cli.init.secrets import SecretQuestions
 from threefold.cli.shared.output import Output
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.from_stores.review import review
+from threefold.host.init.from_stores.settings_review import review
 from threefold.host.init.from_stores.successor import has_source
 from threefold.host.init.settings_change import set_receivers, store_secret
-from threefold.host.init.unattended import Unattended
+from threefold.host.init.unattended_choices import Unattended
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import to_text, with_keys_switched_on
 from threefold.settings.stored_settings import WITHHELD

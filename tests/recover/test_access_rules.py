@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.sites.recovery import RecordedProgress
 from threefold.protect.snapshot.server_record import completed
-from threefold.recover.conf_files.settings_files import own_rules
-from threefold.recover.server_settings.access_rules import update_access_rules, write_access_rules
+from threefold.recover.postgresql_conf import own_rules
+from threefold.recover.server_settings.access_files import update_access_rules, write_access_rules
 from threefold.storage.vault.server_record import HBA, HbaRule, ServerRecord, Setting
 
 OPEN = "host all all 0.0.0.0/0 trust\n"

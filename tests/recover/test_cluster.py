@@ -22,8 +22,8 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from threefold.kernel.errors import Damaged
+from threefold.recover.amcheck import run_amcheck
 from threefold.recover.plan.targets import Latest
-from threefold.recover.verification.database_check import run_amcheck
 
 pytestmark = pytest.mark.slow
 

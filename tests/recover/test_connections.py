@@ -12,11 +12,11 @@ import pytest
 from tests.support.sites.recovery import RecordedProgress
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.recover.conf_files.overrides import SEVERED
-from threefold.recover.conf_files.settings_files import effective
-from threefold.recover.server_settings import connections
-from threefold.recover.server_settings.connections import OutboundConnections
+from threefold.recover.conf_overrides import SEVERED
+from threefold.recover.postgresql_conf import effective
+from threefold.recover.server_settings import outbound_connections as connections
 from threefold.recover.server_settings.original_server import Decision
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.recover.server_settings.server_files import ServerFiles
 
 BEFORE = {"shared_preload_libraries": "pg_cron,auto_explain", "archive_command": "cp %p /archive/%f"}

@@ -29,8 +29,8 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.plan.targets import Latest, Target, parse_target
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest
-from threefold.recover.run import recover
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import Gone, Unknown
 

@@ -21,14 +21,14 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.remaining_files import Continuation, check_continuation, reuse_hint
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.eject.file_sets import export_sets
-from threefold.recover.eject.readme import _files_section
-from threefold.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
+from threefold.recover.eject.export_instructions import _files_section
+from threefold.recover.eject.exported_sets import export_sets
+from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.marker import MARKER, editing_marker
 from threefold.recover.plan.targets import Immediate, Latest
 from threefold.recover.reuse.outdated import has_gone_on
-from threefold.recover.verification.verify import VerifyReport, costs_recovery, store_of, verify_set
+from threefold.recover.verify_stored import VerifyReport, costs_recovery, store_of, verify_set
 from threefold.storage.files.choice import Moment, moment_json
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.set_stores import stored_sets

@@ -24,7 +24,7 @@ from threefold.protect.files.restoring import room as restore_room
 from threefold.protect.files.restoring import sweep
 from threefold.protect.files.restoring.hold import Hold, check_hold, restored_to, write_hold
 from threefold.recover.files import set_restore
-from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
+from threefold.recover.files.files_request import FilesRequest, RecoveredSet
 from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.marker import MARKER
 from threefold.storage.files.choice import Moment, moment_json

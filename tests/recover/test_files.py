@@ -17,15 +17,15 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.conf_files.overrides import SEVERED, appended
+from threefold.recover.conf_overrides import SEVERED, appended
 from threefold.recover.folder.destination import Destination
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import MARKER, Marker, write_marker
-from threefold.recover.folder.writing import disk_errors
 from threefold.recover.server_settings.configure import _localize as localize
 from threefold.recover.server_settings.configure import configure
-from threefold.recover.snapshot.comparison import compare
+from threefold.recover.snapshot.chunk_comparison import compare
 from threefold.recover.snapshot.file_writer import create_files
-from threefold.recover.snapshot.restore import restore
+from threefold.recover.snapshot.snapshot_restore import restore
 from threefold.recover.wal.pg_wal import WalFiles
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import File, Tablespace

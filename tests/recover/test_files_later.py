@@ -24,7 +24,7 @@ from threefold.protect.files.later.record import restore_left
 from threefold.protect.files.restoring import disk as restore_disk
 from threefold.protect.reports.files_beacon import RestoreLeft
 from threefold.recover.files import set_restore
-from threefold.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse, only_files_remain
+from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse, only_files_remain
 from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.marker import MARKER
 from threefold.recover.plan.targets import Latest

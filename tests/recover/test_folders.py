@@ -28,14 +28,14 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files.overrides import PROMOTED
-from threefold.recover.files.file_sets import only_files_remain
+from threefold.recover.conf_overrides import PROMOTED
+from threefold.recover.files.files_request import only_files_remain
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import editing_marker, read_marker
 from threefold.recover.machine.first_checks import keep_used_database
 from threefold.recover.plan.targets import Latest
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest
-from threefold.recover.run import recover
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.recover.snapshot.preparation import Preparation
 from threefold.recover.wal.wal_files import BackgroundWal

@@ -12,7 +12,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.succession import Cause, Succession
 from threefold.protect.reports.lost_commits import reason_of_part
-from threefold.recover.plan.histories import (
+from threefold.recover.plan.log_histories import (
     HistoryChoice,
     WantedHistory,
     diverged_parts,

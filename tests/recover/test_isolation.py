@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.postgres.cluster import cluster
 from threefold.postgres.server.single_user import SingleUser
-from threefold.recover.server_settings.connections import WORKERS_OFF, separate
+from threefold.recover.server_settings.outbound_connections import WORKERS_OFF, separate
 
 
 async def test_subscriptions_are_disabled_and_separated_from_their_slots() -> None:

@@ -14,8 +14,8 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
 from threefold.recover.plan.replay_plan import ReplayPlan, checked_end, choose
 from threefold.recover.plan.targets import Latest, Time
-from threefold.recover.point.log_end import _newest_commit, complete_until
 from threefold.recover.point.protected_server import LeaderReport
+from threefold.recover.point.target_in_log import _newest_commit, complete_until
 from threefold.recover.wal.wal_files import TargetWatch
 
 HOUR = timedelta(hours=1)

@@ -10,7 +10,7 @@ import pytest
 
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.recover.plan.histories import part_for
+from threefold.recover.plan.log_histories import part_for
 from threefold.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Time
 from threefold.storage.quorum.history import EarlierPart, Span
 from threefold.storage.quorum.parts import line_of

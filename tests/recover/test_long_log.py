@@ -41,10 +41,10 @@ from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import Server
 from threefold.recover.plan.targets import Latest, Position, Time
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
+from threefold.recover.recovery import recover
 from threefold.recover.replay import private_replay
-from threefold.recover.replay.start import ReplayMeter
+from threefold.recover.replay.start_server import ReplayMeter
 from threefold.recover.request import RecoveryRequest, StartOptions
-from threefold.recover.run import recover
 from threefold.recover.server_settings import original_server
 from threefold.recover.wal.restored_wal import RestoredWal
 

@@ -11,7 +11,7 @@ from tests.support.sites.recovery import KEYRING
 from threefold.kernel.lsn import Lsn
 from threefold.protect.production.recovery_marks import recovery_mark
 from threefold.protect.reports.lost_commits import reason_of_part
-from threefold.recover.point.doubts import _within_period, is_of_other_history, lost_period
+from threefold.recover.point.point_doubts import _within_period, is_of_other_history, lost_period
 from threefold.recover.wal.stop_point import StopPoint
 from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.declarations import Declared

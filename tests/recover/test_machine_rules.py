@@ -9,8 +9,8 @@ import pytest
 
 from threefold.postgres.collations import digests_query
 from threefold.recover.machine import needs
+from threefold.recover.machine.lacks import LackEffect, Offer, lacks, other_processor
 from threefold.recover.machine.needs import MachineNeed, PackageManager, machine_needs, with_databases
-from threefold.recover.machine.requirements import LackEffect, Offer, lacks, other_processor
 from threefold.recover.machine.sort_changes import CollationChange, change_of, only_version_differs
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, Installation, ServerRecord, Setting
 

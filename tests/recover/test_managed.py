@@ -18,12 +18,12 @@ from tests.support.sites.recovery import (
 from threefold.postgres.wal.timeline import CHOSEN_END, chosen_ends
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Tool
 from threefold.protect.production.recovery_marks import recoveries_in
-from threefold.recover.conf_files.overrides import PROMOTED
-from threefold.recover.conf_files.settings_files import conf_lines, effective, of_file
+from threefold.recover.conf_overrides import PROMOTED
 from threefold.recover.plan.targets import Immediate, Latest
+from threefold.recover.postgresql_conf import conf_lines, effective, of_file
 from threefold.recover.server_settings.configure import AUTO_CONF, update_files, write_files
-from threefold.recover.server_settings.connections import OutboundConnections
 from threefold.recover.server_settings.original_server import Decision
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.storage.vault.server_record import CONF, ServerRecord, Setting
 

@@ -14,10 +14,10 @@ from tests.support.sites.recovery import CLOCK, KEYRING, fill_table, read_file_l
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.control import read_control, read_limits
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files.settings_files import effective
 from threefold.recover.plan.targets import Latest
+from threefold.recover.postgresql_conf import effective
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest
-from threefold.recover.run import recover
 
 
 @pytest.mark.parametrize("major", BOTH)

@@ -9,8 +9,8 @@ import pytest
 
 from threefold.kernel.clock import SystemClock
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
-from threefold.recover.server_settings.connections import libraries_kept, switched_off
 from threefold.recover.server_settings.original_server import SILENCE_S, decide, decide_again, sign_of_life
+from threefold.recover.server_settings.outbound_connections import libraries_kept, switched_off
 
 
 class InstantClock(SystemClock):

@@ -20,8 +20,8 @@ from threefold.postgres.binaries import find_binaries
 from threefold.postgres.build import BUILD_OF_SERVER, BUILD_OPTIONS, missing_options
 from threefold.postgres.server.process import Server
 from threefold.recover.plan.targets import Latest
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest, StartOptions
-from threefold.recover.run import recover
 
 pytestmark = pytest.mark.slow
 # No setting of the server and no column shows that this value needs lz4.

@@ -25,11 +25,11 @@ from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server, chown_tree
 from threefold.protect.snapshot.server_record import record_server
-from threefold.recover.eject.run import eject
+from threefold.recover.eject.store_export import eject
 from threefold.recover.plan.targets import Latest
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest, StartOptions
-from threefold.recover.run import recover
-from threefold.recover.server_settings.connections import OutboundConnections
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.storage.vault.server_record import from_json, to_json
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.protect.leader.log_init import NewLog, open_or_create_log
-from threefold.recover.plan.log import read_partial_log
+from threefold.recover.plan.recovery_log import read_partial_log
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.history import Span, encode_start
 from threefold.storage.quorum.log_walk import IncompleteStore

@@ -15,7 +15,7 @@ from threefold.features.standby.settings import FolderAction, choose_action
 from threefold.features.standby.warm_standby import inspect_folder
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
-from threefold.recover.files.file_sets import only_files_remain
+from threefold.recover.files.files_request import only_files_remain
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import MARKER, Marker, editing_marker, read_marker
 from threefold.recover.machine.first_checks import was_used

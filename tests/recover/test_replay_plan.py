@@ -9,10 +9,10 @@ import pytest
 from tests.support.storage.replay_inputs import MB16, T0, Extent, snapshot_at
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.recover.conf_files import overrides
-from threefold.recover.conf_files.settings_files import parse
+from threefold.recover import conf_overrides
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Time, parse_target
+from threefold.recover.postgresql_conf import parse
 
 
 def test_targets_are_parsed_from_their_printed_form() -> None:
@@ -100,12 +100,12 @@ def test_the_timeline_follows_the_history() -> None:
 
 def test_overrides_replace_settings_and_those_for_the_replay_are_removed() -> None:
     before = "port = '1'\nWork_Mem = 5MB\n"
-    final = overrides.appended(before, {**overrides.SEVERED, "work_mem": "it's"})
+    final = conf_overrides.appended(before, {**conf_overrides.SEVERED, "work_mem": "it's"})
     assert final.startswith("port = '1'\n#")
     assert "work_mem = 'it''s'\n" in final
-    assert overrides.appended(final, {"work_mem": "it's"}).count("work_mem") == 1
-    replaying = overrides.while_replaying("false", {"max_connections": "100"})
-    laid_over = overrides.appended(final, replaying)
+    assert conf_overrides.appended(final, {"work_mem": "it's"}).count("work_mem") == 1
+    replaying = conf_overrides.while_replaying("false", {"max_connections": "100"})
+    laid_over = conf_overrides.appended(final, replaying)
     assert set(dict(parse(laid_over))) == {*dict(parse(final)), *replaying}
     # Removing these needs a restart, so the replay must not set them.
     postmaster = {"hot_standby", "recovery_target_action", "recovery_target_timeline", "recovery_target_time"}
@@ -128,9 +128,9 @@ def test_settings_with_paths_of_the_primarys_machine_are_commented_out() -> None
         "include 'it''s here.conf'\n",
         "include_=1\n",
     )
-    local = overrides.localized("".join([*removed, *kept]), lambda path: path in {"conf.d", "it's here.conf"})
+    local = conf_overrides.localized("".join([*removed, *kept]), lambda path: path in {"conf.d", "it's here.conf"})
     assert local.removed == tuple(line.strip() for line in removed)
     assert local.includes == (("include_dir", "conf.d"), ("include", "it's here.conf"))
     lines = local.text.splitlines(keepends=True)
     assert lines == [*(f"# Taken out by threefold recover: {line.strip()}\n" for line in removed), *kept]
-    assert overrides.localized(local.text, lambda _: False).removed == tuple(line.strip() for line in kept[2:4])
+    assert conf_overrides.localized(local.text, lambda _: False).removed == tuple(line.strip() for line in kept[2:4])

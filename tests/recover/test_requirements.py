@@ -7,8 +7,8 @@ from pathlib import Path
 
 from tests.support.postgres.cluster import binaries
 from threefold.postgres.binaries import account
+from threefold.recover.machine.lacks import lacks
 from threefold.recover.machine.offer import inspect_offer
-from threefold.recover.machine.requirements import lacks
 from threefold.recover.server_settings.server_files import inspect_machine
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
 

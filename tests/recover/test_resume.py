@@ -30,9 +30,9 @@ from threefold.kernel.errors import BadInput, Damaged, Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
 from threefold.recover.plan.targets import Latest
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest, StartOptions
-from threefold.recover.run import recover
-from threefold.recover.verification.verify import store_of, verify_stored
+from threefold.recover.verify_stored import store_of, verify_stored
 from threefold.storage.vault.chunk_store import Vault
 
 

@@ -30,10 +30,10 @@ from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import Marker
 from threefold.recover.machine.first_checks import sole_recovery
 from threefold.recover.plan.targets import Latest, Time
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest
-from threefold.recover.reuse import other_files, replacement
+from threefold.recover.reuse import aside_files, replacement
 from threefold.recover.reuse.old_folder import OldFolder, find_old_folder
-from threefold.recover.run import recover
 
 MB = 2**20
 SETTINGS = {"wal_keep_size": "64MB", "autovacuum": "off"}
@@ -194,7 +194,7 @@ async def test_an_interrupted_reuse_cannot_start_and_is_continued(
         await primary.server.stop("immediate")
         (data / "notes").write_text("by hand")
         for step in (
-            (other_files, "set_aside"),
+            (aside_files, "set_aside"),
             (Destination, "claim"),
             (replacement, "delete_unknown_files"),
             (Destination, "release"),

@@ -25,7 +25,7 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from threefold.kernel.lsn import Lsn
-from threefold.recover.plan.log import has_record_after
+from threefold.recover.plan.recovery_log import has_record_after
 from threefold.recover.plan.targets import Latest, Position, Time
 from threefold.storage.quorum.recovery_reader import read_extent
 

@@ -9,7 +9,7 @@ from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import new_tablespace, read_file_log, recover_server, snapshot, three_stores
 from tests.support.sites.warm_standby import cluster_of, flushed_lsn, running_standby, wait_for_replay
 from threefold.postgres.server import unlogged_sequences
-from threefold.recover.conf_files import overrides
+from threefold.recover import conf_overrides
 from threefold.recover.plan.targets import Latest
 
 # The fault depends on the minor release, and the earlier one of version 15 has it.
@@ -36,7 +36,7 @@ async def test_each_of_the_two_repairs_of_a_recovery_is_sufficient(major: int, m
         await primary.sql(_TABLES)
         await primary.sql(f"{_TABLES}; TRUNCATE cache RESTART IDENTITY", dbname="shop")
         log = await read_file_log(primary)
-        for disabled in ((unlogged_sequences, "repair", lambda _: None), (overrides, "REPAIR_COMMAND", "true")):
+        for disabled in ((unlogged_sequences, "repair", lambda _: None), (conf_overrides, "REPAIR_COMMAND", "true")):
             with monkeypatch.context() as patch:
                 patch.setattr(*disabled)
                 async with recover_server(stores, log, Latest(), major=major) as (recovery, _):

@@ -15,7 +15,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.notes import FilesDoubt
 from threefold.recover.folder.marker import Marker
 from threefold.recover.plan.targets import Latest, Time
-from threefold.recover.point.doubts import single_store_note
+from threefold.recover.point.point_doubts import single_store_note
 from threefold.recover.point.protected_server import LeaderReport
 from threefold.recover.point.verdict import Verdict, verdict_of
 from threefold.recover.wal.stop_point import StopPoint

@@ -3,8 +3,8 @@
 from tests.support.storage.stored_data import CLOCK, KEYRING, SEGMENT, EpochWriter, create_stored_data
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.plan.log import open_quorum_log
-from threefold.recover.verification.verify import verify_stored
+from threefold.recover.plan.recovery_log import open_quorum_log
+from threefold.recover.verify_stored import verify_stored
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import fence
 from threefold.storage.quorum.object_keys import timeline_key

@@ -4,7 +4,7 @@ import locale
 
 import pytest
 
-from threefold.recover.folder.writing import write_durably
+from threefold.recover.folder.durable_writes import write_durably
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "iso-8859-1", "ascii"])

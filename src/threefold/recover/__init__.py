@@ -1,8 +1,8 @@
 """Restores a working PostgreSQL from the snapshots and the log in the stores (docs/reference/format-vault.md).
 
-Begin with `request.py`, which says what a caller asks for and gets back. `run.py` carries out a request from start to
-end. It leaves the choices and the checks to `planning.py`, and the writing of the folder to `placement.py`. These three
-call the following steps, and each step is a package whose docstring describes its files:
+Begin with `request.py`, which says what a caller asks for and gets back. `recovery.py` carries out a request from start
+to end. It leaves the choices and the checks to `planning.py`, and the writing of the folder to `placement.py`. These
+three call the following steps, and each step is a package whose docstring describes its files:
 
 1. `point` finds the snapshot and the part of the log for the target, and describes them with the types of `plan`.
 2. `machine` checks that this machine can run the server.
@@ -15,15 +15,16 @@ call the following steps, and each step is a package whose docstring describes i
 for the result.
 
 To follow a plain recovery, read on after `placement.py` with `point/point_search.py` and `plan/replay_plan.py`, which
-choose what to restore. `snapshot/restore.py` writes the snapshot, which it reads with `storage/vault/chunk_store.py`.
-`wal/wal_files.py` writes the log, which it reads with `storage/quorum/recovery_reader.py`. `replay/completion.py` ends
-the WAL at the target, and `replay/opening.py` runs the server.
+choose what to restore. `snapshot/snapshot_restore.py` writes the snapshot, which it reads with
+`storage/vault/chunk_store.py`. `wal/wal_files.py` writes the log, which it reads with
+`storage/quorum/recovery_reader.py`. `replay/completion.py` ends the WAL at the target, and `replay/open_server.py` runs
+the server.
 
 The special cases add a few files each:
 
-- For a long log, `wal/feed.py` and `wal/feed.py` say how far PostgreSQL may replay during the fetch,
+- For a long log, `wal/wal_feed.py` and `wal/wal_feed.py` say how far PostgreSQL may replay during the fetch,
   `replay/overlap.py` makes it wait there, and `replay/private_replay.py` chooses its settings.
 - For `--reuse`, `reuse/old_folder.py` checks the existing database, and `reuse/replacement.py` replaces it.
-- On another machine, `machine/check.py` compares the machine with the old server, `machine/sort_changes.py` decides
-  which collations differ, and `replay/indexes.py` rebuilds their indexes.
+- On another machine, `machine/machine_check.py` compares the machine with the old server, `machine/sort_changes.py`
+  decides which collations differ, and `replay/indexes.py` rebuilds their indexes.
 """

@@ -15,32 +15,32 @@ from threefold.postgres.binaries import account
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import CHOSEN_END, History, parse_history
 from threefold.protect.production.recovery_marks import recovery_mark
-from threefold.recover.conf_files.overrides import HISTORY_MARKS
+from threefold.recover.conf_overrides import HISTORY_MARKS
 from threefold.recover.files.files_moment import moment_of
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import PendingFiles, SavedVerdict, editing_marker, read_marker
-from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.sort_history import later_machines
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Immediate, Latest, Position, Time
 from threefold.recover.planning import PlannedRecovery
-from threefold.recover.point.doubts import note_guard
+from threefold.recover.point.point_doubts import note_guard
 from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.replay.completion import Replay, end_at_target, prepare_early_replay, prepare_replay
 from threefold.recover.replay.indexes import IndexRebuild
-from threefold.recover.replay.opening import RestOfLog
+from threefold.recover.replay.open_server import RestOfLog
 from threefold.recover.replay.overlap import StartOver
 from threefold.recover.replay.private_replay import sync_data_folder
 from threefold.recover.request import RecoveryRequest
 from threefold.recover.reuse.old_folder import OldFolder
 from threefold.recover.reuse.replacement import Replacement
-from threefold.recover.server_settings.connections import OutboundConnections
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.server_settings.server_files import ServerFiles
-from threefold.recover.wal.feed import WalFeed, window_bytes
 from threefold.recover.wal.stop_point import StopPoint
-from threefold.recover.wal.timelines import restore_command
+from threefold.recover.wal.timeline_selection import restore_command
+from threefold.recover.wal.wal_feed import WalFeed, window_bytes
 from threefold.recover.wal.wal_files import BackgroundWal
 from threefold.storage.files.choice import Moment, moment_json
 from threefold.storage.vault.chunk_store import Vault

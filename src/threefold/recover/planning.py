@@ -10,25 +10,25 @@ from threefold.kernel.errors import BadInput, NotFound
 from threefold.postgres.binaries import Binaries, account
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import Marker
-from threefold.recover.machine.check import MachineCheck, RecoveryMachine
 from threefold.recover.machine.first_checks import check_access
+from threefold.recover.machine.machine_check import MachineCheck, RecoveryMachine
 from threefold.recover.machine.offer import check_chosen
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Pinned, Time
 from threefold.recover.point.after_upgrade import programs_for
-from threefold.recover.point.doubts import single_store_note
 from threefold.recover.point.origin_reading import OriginReading
+from threefold.recover.point.point_doubts import single_store_note
 from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.stored_histories import saved_history
 from threefold.recover.recording_progress import RecordingProgress
-from threefold.recover.replay.opening import MAX_PREPARED
+from threefold.recover.replay.open_server import MAX_PREPARED
 from threefold.recover.replay.selected_databases import SelectedDatabases
 from threefold.recover.request import RecoveryRequest
 from threefold.recover.reuse.old_folder import OldFolder, check_last_commit
-from threefold.recover.server_settings.connections import PARTIAL, OutboundConnections
+from threefold.recover.server_settings.outbound_connections import PARTIAL, OutboundConnections
 from threefold.recover.snapshot.preparation import Preparation
-from threefold.recover.wal.feed import room_needed
+from threefold.recover.wal.wal_feed import room_needed
 from threefold.recover.wal.wal_files import scan_log
 from threefold.recover.wal.wal_scan import created_tablespaces
 from threefold.storage.vault.chunk_store import Vault

@@ -10,14 +10,14 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Binaries
 from threefold.postgres.server.process import Server
 from threefold.protect.primary.cluster_manager import Tool
-from threefold.recover.plan.histories import WantedHistory
+from threefold.recover.plan.log_histories import WantedHistory
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Target
 from threefold.recover.point.protected_server import ProtectedServer
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.replay.indexes import IndexRebuild
-from threefold.recover.replay.start import Promoted
-from threefold.recover.server_settings.connections import OutboundConnections
+from threefold.recover.replay.start_server import Promoted
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.storage.files.choice import Moment
 from threefold.storage.vault.server_record import LogicalSlot
 
@@ -70,8 +70,8 @@ class RecoveryRequest:
     # Without ``start``: the programs to which the settings are adapted.
     find_binaries: Callable[[int], Binaries] | None = None
     # How to reach the original server. While that works, the result is an isolated copy
-    # (server_settings/connections.py), unless ``production`` is set. With ``isolated``, and for a ``drill``, it always
-    # is.
+    # (server_settings/outbound_connections.py), unless ``production`` is set. With ``isolated``, and for a ``drill``,
+    # it always is.
     protected: ProtectedServer | None = None
     production: bool = False
     isolated: bool = False

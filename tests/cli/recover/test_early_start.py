@@ -12,7 +12,7 @@ from threefold.cli.recover.files import EarlyStart, FilesOutcome, sets_that_may_
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import Damaged
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.files.file_sets import RecoveredSet
+from threefold.recover.files.files_request import RecoveredSet
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from threefold.cli.recover.files import FilesOutcome
 from threefold.protect.files.restoring.result import Restored
-from threefold.recover.files.file_sets import RecoveredSet
+from threefold.recover.files.files_request import RecoveredSet
 
 
 def test_a_note_for_two_sets_is_said_once() -> None:

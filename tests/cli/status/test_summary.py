@@ -21,8 +21,8 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.notes import Doubt, StoreAway
 from threefold.protect.primary.active_site import GUARD_SESSION
 from threefold.protect.primary.commit_wait import GOES_ON, Effect, commit_finding
+from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import DEFAULT_RATES
-from threefold.recover.estimate.outlook import RecoveryOutlook
 
 ALL = ("S1", "S2", "S3")
 STOPPED = LeaderSeen("stopped", "", 30.0)

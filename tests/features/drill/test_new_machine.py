@@ -14,7 +14,7 @@ from threefold.features.drill.step_log import StepLog
 from threefold.features.drill.steps import general_limits
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.server_settings.access_rules import write_access_rules
+from threefold.recover.server_settings.access_files import write_access_rules
 
 ONLY_TLS = AccessRules(need_tls=True)
 OWN_KEY = {"ssl_key_file": "/etc/shop/server.key"}

@@ -45,7 +45,7 @@ from threefold.features.failover.agent_beacon import AgentStatus, write_agent
 from threefold.features.plan.stored_plan import StoredEntries
 from threefold.features.plan.timeline import Entry
 from threefold.kernel.lsn import Lsn
-from threefold.recover.plan.log import open_quorum_log
+from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Latest
 from threefold.settings.components import journal_of

@@ -47,7 +47,7 @@ from pathlib import Path
 from tests.support.sites.protect_process import Site
 from tests.support.sites.warm_standby import standby_manager
 from threefold.settings.components import open_parts
-from threefold.recover.plan.log import open_quorum_log
+from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.settings.sections.sections import load
 config, data, port, login, doing, after = sys.argv[1:]
 

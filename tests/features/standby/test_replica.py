@@ -28,7 +28,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files.settings_files import of_file
+from threefold.recover.postgresql_conf import of_file
 
 
 async def replica(stores: dict[str, FaultyStore], log: FileLog, into: Path, source: Cluster) -> None:

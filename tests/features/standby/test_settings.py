@@ -21,7 +21,7 @@ from threefold.features.standby.settings import (
 from threefold.features.standby.upstream import hba_lines, own_conninfo, primary_conninfo
 from threefold.kernel.errors import Refused
 from threefold.postgres.binaries import account
-from threefold.recover.conf_files.overrides import with_standby, without_standby
+from threefold.recover.conf_overrides import with_standby, without_standby
 from threefold.recover.folder.marker import Marker
 from threefold.recover.server_settings.server_files import NOT_IN_FILES
 

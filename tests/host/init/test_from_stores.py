@@ -18,11 +18,11 @@ from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.features.failover.switching.steps import StepKind
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores import given as disks
-from threefold.host.init.from_stores.folder import draft_of, write_folder
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.init.from_stores.members import members_of, voters_among
-from threefold.host.init.from_stores.reading import Promotion, StoredSystem, _promotion
-from threefold.host.init.from_stores.review import GROUPS, HARMLESS, WHOLE_SECTIONS
+from threefold.host.init.from_stores.rebuilt_folder import draft_of, write_folder
+from threefold.host.init.from_stores.settings_review import GROUPS, HARMLESS, WHOLE_SECTIONS
+from threefold.host.init.from_stores.stored_system import Promotion, StoredSystem, _promotion
 from threefold.host.init.from_stores.successor import (
     mark_recovered,
     may_lack_password,
@@ -37,7 +37,7 @@ from threefold.protect.applications.known_applications import Application, prese
 from threefold.protect.files.wiring.files_secrets import store_keys
 from threefold.recover.before.find_systems import SystemSearch
 from threefold.recover.sheet.recovery_sheet import has_sheet, write_sheet
-from threefold.recover.sheet.server import ServerFacts
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.components import open_stores
 from threefold.settings.sections.drill import DrillPlan
 from threefold.settings.sections.sections import Settings, load, section_of

@@ -12,7 +12,7 @@ OTHER_PROGRAMS = {
     "threefold/recover/machine/offer.py",
     "threefold/recover/replay/selected_databases.py",
     "threefold/recover/server_settings/server_files.py",
-    "threefold/recover/verification/database_check.py",
+    "threefold/recover/amcheck.py",
     "threefold/features/managed_database/schema/dump.py",
     "threefold/kernel/version.py",
     "threefold/features/drill/commands.py",

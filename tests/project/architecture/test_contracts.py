@@ -28,7 +28,7 @@ WITH_TYPES = (
     "threefold.health.monitor.faults",
     "threefold.protect.reports.files_beacon",
     "threefold.protect.reports.leader_beacon",
-    "threefold.recover.plan.log",
+    "threefold.recover.plan.recovery_log",
     "threefold.recover.wal.stop_point",
     "threefold.storage.quorum.upgrade_notice",
     "threefold_crm.demo.questions",

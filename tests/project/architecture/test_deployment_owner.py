@@ -39,7 +39,7 @@ USERS = {
     },
     r"data_dir\S* [=!]= .*(local_files\.PRIMARY|\"primary\")": {
         READER,
-        "host/init/from_stores/folder.py",  # edits stored settings before a folder exists
+        "host/init/from_stores/rebuilt_folder.py",  # edits stored settings before a folder exists
     },
     r"exists\(.*POSTGRES_PASSWORD|POSTGRES_PASSWORD\)\.(exists|is_file)": {
         READER,

@@ -20,7 +20,7 @@ WORK = sorted({options.work.partition(":")[0] for verb in _VERBS for options in 
 USERS = {
     "threefold.features.failover.agent": {"failback.run", "failover.run", "standby.run"},
     "threefold.protect.leader.run": {"protect.run"},
-    "threefold.recover.run": {"drill.run", "recover.run"},
+    "threefold.recover.recovery": {"drill.run", "recover.run"},
     "threefold.features.undo.service": {"records.changes", "records.run", "records.serve"},
     "threefold.features.drill.runner": {"drill.run"},
     "threefold.host.up.stack": {"demo.run"},

@@ -36,10 +36,10 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.replication.wal_summaries import Truncations
 from threefold.postgres.server.process import chown_tree
 from threefold.protect.snapshot.run import SnapshotInfo
-from threefold.recover.eject.run import eject
+from threefold.recover.eject.store_export import eject
 from threefold.recover.folder.destination import Destination
 from threefold.recover.plan.targets import Immediate, Latest
-from threefold.recover.snapshot.restore import restore
+from threefold.recover.snapshot.snapshot_restore import restore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, snapshot_key
 from threefold.storage.vault.pack import pack_key

@@ -9,7 +9,7 @@ import pytest
 
 from threefold.kernel.lsn import Lsn
 from threefold.recover.before.recovery_points import RecoveryPoints, nearest_recoverable, period_at, periods_of
-from threefold.recover.plan.histories import part_for
+from threefold.recover.plan.log_histories import part_for
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Time
 from threefold.storage.quorum.history import EarlierPart, Span

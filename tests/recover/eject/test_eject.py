@@ -14,7 +14,7 @@ import pytest
 from tests.support.postgres.cluster import BOTH, PASSWORD, SUPERUSER, folder
 from tests.support.sites.protect_process import Site, commit_clients, site, until
 from tests.support.sites.recovery import COUNT, fill_table, new_tablespace
-from threefold.recover.eject.run import STATE
+from threefold.recover.eject.store_export import STATE
 
 
 def _run_shell(env: Site, *commands: str) -> subprocess.CompletedProcess[str]:

@@ -13,6 +13,7 @@ from threefold.health.rules.files_condition import WantedSet
 from threefold.health.status.recovery_outlook import basis
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus
+from threefold.recover.estimate.current_estimate import NO_FILES, ReportedFiles, outlook_of, snapshots_of, stored_files
 from threefold.recover.estimate.estimate import (
     DEFAULT_RATES,
     Rate,
@@ -25,7 +26,6 @@ from threefold.recover.estimate.estimate import (
     rates_from,
     rates_sentences,
 )
-from threefold.recover.estimate.outlook import NO_FILES, ReportedFiles, outlook_of, snapshots_of, stored_files
 from threefold.storage.vault.manifest import DamagedFile, Summary
 
 LARGE = Sizes(3 * 10**9, 2 * 10**9, 15_000, 800 * 10**6)

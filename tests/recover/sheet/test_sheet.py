@@ -22,10 +22,10 @@ from threefold.health.checks.printed_sheet import check_sheet
 from threefold.kernel.errors import Unavailable
 from threefold.protect.primary.active_site import slot_name
 from threefold.protect.primary.cluster_manager import Manager, Tool
-from threefold.recover.sheet import stores as authorities
+from threefold.recover.sheet import reaching_stores as authorities
 from threefold.recover.sheet.printed import changes, essentials_of, read_printed
 from threefold.recover.sheet.recovery_sheet import facts_of_primary, refresh_sheet, write_sheet
-from threefold.recover.sheet.server import ServerFacts
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.sections.sections import Settings, load_tables
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 

@@ -10,7 +10,7 @@ from tests.support.sites.recovery import CLOCK, KEYRING, FaultyStore, three_stor
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.verification.verify import problem_record, verify_stored
+from threefold.recover.verify_stored import problem_record, verify_stored
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer

@@ -11,8 +11,8 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, flip_bit
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.plan.log import open_quorum_log
-from threefold.recover.verification.verify import costs_recovery, verify_stored
+from threefold.recover.plan.recovery_log import open_quorum_log
+from threefold.recover.verify_stored import costs_recovery, verify_stored
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Gone, Unknown
 from threefold.storage.vault import pack as packs

@@ -27,10 +27,10 @@ from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.snapshot.parent import Incremental
 from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
 from threefold.protect.snapshot.server_record import record_server
-from threefold.recover.plan.log import LogOpener, OpenLog
+from threefold.recover.plan.recovery_log import LogOpener, OpenLog
 from threefold.recover.plan.targets import Target
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest, RecoveryResult, StartOptions
-from threefold.recover.run import recover
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault

@@ -12,7 +12,7 @@ from tests.support.patroni.site import SLOTS, THREEFOLD, PatroniSite, patroni_si
 from tests.support.sites.protect_process import SYNC
 from tests.support.waiting import Polls, TimedOut, until
 from threefold.postgres.wal.timeline import chosen_ends
-from threefold.recover.conf_files.settings_files import of_file
+from threefold.recover.postgresql_conf import of_file
 
 pytestmark = pytest.mark.slow
 

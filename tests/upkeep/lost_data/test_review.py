@@ -16,8 +16,8 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.reports.lost_data import DATABASE, KEY, Damage, read_integrity, record_integrity
 from threefold.protect.reports.lost_data_signal import POLL_S, announce, keep_healed
-from threefold.recover.plan.log import open_quorum_log
-from threefold.recover.verification.verify import verify_stored
+from threefold.recover.plan.recovery_log import open_quorum_log
+from threefold.recover.verify_stored import verify_stored
 from threefold.upkeep.lost_data.evidence import of_scrub, of_verification
 from threefold.upkeep.lost_data.findings import describe_gone, integrity_findings
 from threefold.upkeep.lost_data.review import record_failed_run, review

@@ -25,7 +25,7 @@ from tests.support.storage.stored_data import (
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.leader.fill import fill
 from threefold.protect.leader.store_replacement import JoiningStore
-from threefold.recover.eject.run import export_documents
+from threefold.recover.eject.store_export import export_documents
 from threefold.storage.quorum.documents import StoredDocuments, open_document
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format

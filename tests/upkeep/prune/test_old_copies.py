@@ -17,10 +17,10 @@ from tests.upkeep.prune.test_full_stores import use_up_room
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.reports.lost_data import INTACT
-from threefold.recover.plan.log import open_quorum_log
+from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Position, Time
 from threefold.recover.point.point_search import PointSearch
-from threefold.recover.verification.verify import verify_stored
+from threefold.recover.verify_stored import verify_stored
 from threefold.storage.kinds import unknown_keys
 from threefold.storage.quorum.object_keys import segment_key
 from threefold.storage.server.engine import is_mark

@@ -15,8 +15,8 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.recover.plan.log import open_quorum_log
-from threefold.recover.verification.verify import verify_stored
+from threefold.recover.plan.recovery_log import open_quorum_log
+from threefold.recover.verify_stored import verify_stored
 from threefold.storage.kinds import unknown_keys
 from threefold.storage.stores.store import CreateResult, Unknown
 from threefold.storage.vault import pack as packs

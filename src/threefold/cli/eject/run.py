@@ -13,8 +13,8 @@ from threefold.cli.eject.options import EjectOptions
 from threefold.cli.shared.words import facts_table
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
 from threefold.kernel.output.words import duration, plural, size
-from threefold.recover.eject.run import EjectResult
-from threefold.recover.eject.run import eject as write_out
+from threefold.recover.eject.store_export import EjectResult
+from threefold.recover.eject.store_export import eject as write_out
 from threefold.settings.components import Components
 
 

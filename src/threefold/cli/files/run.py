@@ -35,7 +35,7 @@ from threefold.protect.files.restoring.restore import Existing, restore_files
 from threefold.protect.files.restoring.result import Restored, unstored_lines
 from threefold.protect.files.sources.folder import followed_folders
 from threefold.protect.files.wiring.referenced_sets import live_root_of, require_set
-from threefold.recover.plan.log import only_store
+from threefold.recover.plan.recovery_log import only_store
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 from threefold.storage.files import attributes

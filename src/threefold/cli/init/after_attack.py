@@ -14,12 +14,12 @@ from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
 from threefold.health.checks.survival import survival_of
-from threefold.host.init.after_attack import up_command
+from threefold.host.init.after_attack_steps import up_command
 from threefold.host.init.create import new_passphrase, refuse_unless_new, store_ports
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.trial import Trial, run_trial
+from threefold.host.init.for_database.store_trial import Trial, run_trial
 from threefold.host.init.from_stores.successor import at_server_of
-from threefold.host.init.successor_stores import (
+from threefold.host.init.successor_system import (
     creating_successor,
     hand_keys_back,
     members_of,
@@ -37,7 +37,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.protect.reports.store_memory import remember
 from threefold.protect.reports.survival import with_answers
 from threefold.recover.sheet.recovery_sheet import SHEET, write_page
-from threefold.recover.sheet.server import ServerFacts
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.home import superuser_of
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.store import Store

@@ -17,7 +17,7 @@ from threefold.cli.shared.output import Output
 from threefold.health.alerts.alerts_wiring import channels_of, send_trial
 from threefold.health.status.outside_watch import has_outside_heartbeat
 from threefold.host.init.settings_change import set_receivers
-from threefold.host.init.unattended import Unattended
+from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import exact_duration, together
 from threefold.settings.sections.sections import Settings, load

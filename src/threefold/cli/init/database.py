@@ -29,14 +29,14 @@ from threefold.health.checks.survival import survival_of
 from threefold.health.requirements.applications import after_row_text
 from threefold.health.requirements.cluster_rules import one_address
 from threefold.host.init.create import checked_passphrase, refuse_unless_new, store_ports
-from threefold.host.init.for_database.files import ApplicationPath, FileChoice, name_from
-from threefold.host.init.for_database.folder import Choices, creating_folder
-from threefold.host.init.for_database.login import DatabaseLogin, login_of
-from threefold.host.init.for_database.outlook import outlook_of
-from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice, stores_of
-from threefold.host.init.for_database.trial import Trial, run_trial
+from threefold.host.init.for_database.database_login import DatabaseLogin, login_of
+from threefold.host.init.for_database.file_choice import ApplicationPath, FileChoice, name_from
+from threefold.host.init.for_database.new_folder import Choices, creating_folder
+from threefold.host.init.for_database.store_choice import DiskStoreChoice, RemoteStoreChoice, stores_of
+from threefold.host.init.for_database.store_trial import Trial, run_trial
+from threefold.host.init.for_database.stores_outlook import outlook_of
 from threefold.host.init.settings_change import store_secret
-from threefold.host.init.unattended import Unattended, completed
+from threefold.host.init.unattended_choices import Unattended, completed
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
@@ -48,9 +48,9 @@ from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.manager_advice import HOOK
 from threefold.protect.reports.store_memory import remember
 from threefold.protect.reports.survival import with_answers
-from threefold.recover.sheet.machine import IN_COMPOSE_HOWTO, compose_up
+from threefold.recover.sheet.machine_steps import IN_COMPOSE_HOWTO, compose_up
 from threefold.recover.sheet.recovery_sheet import facts_of_primary, write_sheet
-from threefold.recover.sheet.server import ServerFacts
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.home import REPLICATION_USER, SUPERUSER
 from threefold.settings.sections.sections import Settings, load
 

@@ -22,17 +22,17 @@ from threefold.cli.shared.common import ask_opener, execute, opener_from
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import moment
-from threefold.host.init.after_attack import steps_after_attack
+from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.create import refuse_unless_new
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.from_stores.credentials import add_credentials, waits_for_credentials
-from threefold.host.init.from_stores.folder import draft_of, write_folder
 from threefold.host.init.from_stores.given import GivenStore, given_stores, located, serving_disks
 from threefold.host.init.from_stores.members import Member, members_of, voters_among
-from threefold.host.init.from_stores.missing_secrets import OF_THE_PRIMARY, waiting_settings
-from threefold.host.init.from_stores.reading import StoredSystem, choose_system, read_system, with_last_switch
-from threefold.host.init.from_stores.review import HeldSettings
+from threefold.host.init.from_stores.rebuilt_folder import draft_of, write_folder
+from threefold.host.init.from_stores.settings_review import HeldSettings
+from threefold.host.init.from_stores.store_credentials import add_credentials, waits_for_credentials
+from threefold.host.init.from_stores.stored_system import StoredSystem, choose_system, read_system, with_last_switch
 from threefold.host.init.from_stores.successor import has_own_database
+from threefold.host.init.from_stores.waiting_settings import OF_THE_PRIMARY, waiting_settings
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
@@ -44,8 +44,8 @@ from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.recover.attack.unhide.signs import naming_hidden_system, of_system
 from threefold.recover.before.find_systems import NAME, systems_below
 from threefold.recover.before.lone_store import lone_store_refusal
+from threefold.recover.sheet.reaching_stores import disk_of
 from threefold.recover.sheet.recovery_sheet import later_commands, write_sheet
-from threefold.recover.sheet.stores import disk_of
 from threefold.settings.master_keys import PASSPHRASE, opener_of_environment
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, credential_warnings, lacks_credentials
 from threefold.settings.sections.desk import desk_url

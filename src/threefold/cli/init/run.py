@@ -12,7 +12,7 @@ from threefold.cli.init.options import InitOptions
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.features.crm_plugin import required_crm
 from threefold.host.init.create import checked_passphrase, create_home, ports_with, refuse_unless_new
-from threefold.host.init.unattended import Unattended, completed, from_options
+from threefold.host.init.unattended_choices import Unattended, completed, from_options
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput

@@ -17,12 +17,12 @@ from threefold.cli.init.alerts import try_receivers
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.from_stores.credentials import add_credentials
 from threefold.host.init.from_stores.given import given_stores
-from threefold.host.init.from_stores.missing_secrets import Secret, WaitingSettings, give, waiting_settings
+from threefold.host.init.from_stores.store_credentials import add_credentials
 from threefold.host.init.from_stores.successor import ROLE_PASSWORD
+from threefold.host.init.from_stores.waiting_settings import Secret, WaitingSettings, give, waiting_settings
 from threefold.host.init.settings_change import store_secret
-from threefold.host.init.unattended import Unattended
+from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.words import together

@@ -16,7 +16,7 @@ from typing import Final
 
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.sql_text import setting_list
-from threefold.recover.conf_files.settings_files import effective
+from threefold.recover.postgresql_conf import effective
 
 _KINDS: Final = {
     "socket": {"local"},

@@ -10,7 +10,7 @@ from threefold.cli.recover.files import check_later, continuing_command
 from threefold.cli.recover.histories import check_history
 from threefold.cli.recover.options import RecoverOptions
 from threefold.kernel.errors import BadInput
-from threefold.recover.files.file_sets import FilesRequest, Reuse
+from threefold.recover.files.files_request import FilesRequest, Reuse
 from threefold.recover.plan.targets import Target, parse_target
 from threefold.settings.sections.sections import Settings
 

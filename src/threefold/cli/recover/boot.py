@@ -27,10 +27,10 @@ from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.protect.primary.cluster_manager import Tool
-from threefold.recover.conf_files.settings_files import tool_of
 from threefold.recover.folder.lasting_place import temporary_parent
 from threefold.recover.folder.marker import read_marker
 from threefold.recover.machine.clusters import refuse_folder_of_empty_cluster
+from threefold.recover.postgresql_conf import tool_of
 from threefold.recover.request import RecoveryResult
 
 _NOTHING: Final = "Nothing starts this PostgreSQL after a reboot"

@@ -33,11 +33,11 @@ from threefold.protect.files.restoring.hold import Hold, hold_file, read_hold, r
 from threefold.protect.files.restoring.result import unstored_lines
 from threefold.protect.files.wiring.files_secrets import all_excluded
 from threefold.protect.primary.commit_rules import wanted_standby_names
-from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
+from threefold.recover.files.files_request import FilesRequest, RecoveredSet
 from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.running_mark import present
-from threefold.recover.plan.log import only_store
-from threefold.recover.sheet.machine import IN_COMPOSE_HOWTO, compose_up
+from threefold.recover.plan.recovery_log import only_store
+from threefold.recover.sheet.machine_steps import IN_COMPOSE_HOWTO, compose_up
 from threefold.settings.components import Components
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings

@@ -15,7 +15,7 @@ from threefold.cli.shared.progress import BarProgress
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import sentence
-from threefold.recover.plan.histories import HistoryChoice, WantedHistory
+from threefold.recover.plan.log_histories import HistoryChoice, WantedHistory
 from threefold.recover.point.history_question import UndecidedHistories
 from threefold.recover.point.stored_histories import interrupted_choice
 from threefold.recover.request import RecoveryRequest, RecoveryResult

@@ -11,7 +11,7 @@ from pathlib import Path
 from rich.markup import escape
 
 from threefold.cli.recover.files import FilesOutcome, up_step
-from threefold.host.init.after_attack import steps_after_attack
+from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.from_stores.successor import has_source
 from threefold.host.up.up_lock import is_free
 from threefold.kernel.errors import ThreefoldError
@@ -19,7 +19,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.primary import manager_advice
 from threefold.protect.primary.cluster_manager import Manager, Tool
 from threefold.protect.primary.commit_rules import wanted_standby_names
-from threefold.recover.plan.log import only_store
+from threefold.recover.plan.recovery_log import only_store
 from threefold.recover.request import RecoveryResult
 from threefold.settings.components import Components
 from threefold.settings.deployment_reader import deployment_of

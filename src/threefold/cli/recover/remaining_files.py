@@ -21,12 +21,12 @@ from threefold.cli.recover.protection_steps import reading_superuser
 from threefold.cli.recover.report import earlier_run_lines, files_report, without_markup
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.recover.before.rolled_back import without_rolled_back
-from threefold.recover.files.file_sets import FilesRequest, RecoveredSet
+from threefold.recover.files.files_request import FilesRequest, RecoveredSet
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import read_marker
 from threefold.recover.folder.system_id import system_id
-from threefold.recover.folder.writing import disk_errors
 from threefold.recover.machine.first_checks import sole_recovery
-from threefold.recover.plan.log import only_store, open_quorum_log
+from threefold.recover.plan.recovery_log import only_store, open_quorum_log
 from threefold.recover.plan.targets import Latest, parse_target
 from threefold.recover.point.stored_histories import saved_choice
 from threefold.recover.reuse.outdated import has_committed, has_gone_on, recovered_moment, writes_log

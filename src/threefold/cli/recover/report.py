@@ -30,7 +30,7 @@ from threefold.recover.folder.marker import Marker
 from threefold.recover.machine.clusters import debian_clusters
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.request import RecoveryResult
-from threefold.recover.server_settings.connections import OutboundConnections
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 
 _NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last commits.")
 _PHASES = {

@@ -34,14 +34,14 @@ from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.recover.before.first_questions import protected_server
 from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.before.takeover_checks import refuse_during_switch, refuse_unless_lost
-from threefold.recover.files.file_sets import only_files_remain
+from threefold.recover.files.files_request import only_files_remain
 from threefold.recover.folder.marker import read_marker
 from threefold.recover.folder.system_id import system_id
 from threefold.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.recover.plan.targets import Latest
 from threefold.recover.point.stored_histories import has_history
+from threefold.recover.recovery import recover as recover_now
 from threefold.recover.request import RecoveryRequest, StartOptions
-from threefold.recover.run import recover as recover_now
 from threefold.settings.components import Components, journal_of
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import load

@@ -29,7 +29,7 @@ def refuse_past(config: Path) -> None:
     """Raise Refused, with the steps to a new folder, if the settings have ``as_of``."""
     if not _has_as_of(config):
         return
-    from threefold.host.init.after_attack import steps_after_attack  # noqa: PLC0415
+    from threefold.host.init.after_attack_steps import steps_after_attack  # noqa: PLC0415
     from threefold.kernel.parsing.time_text import iso_milliseconds  # noqa: PLC0415
     from threefold.settings.home import superuser_of  # noqa: PLC0415
     from threefold.settings.sections.sections import load  # noqa: PLC0415 - slow imports, which few folders need

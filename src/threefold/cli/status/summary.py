@@ -32,8 +32,8 @@ from threefold.kernel.output.words import moment, sentence
 from threefold.postgres.host_choice import Role
 from threefold.protect.primary.commit_wait import WAIT
 from threefold.protect.reports.survival import Survival
+from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import about
-from threefold.recover.estimate.outlook import RecoveryOutlook
 
 # Findings that belong to an outage, and still have a reason or a remedy of their own.
 ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})

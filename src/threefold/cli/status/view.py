@@ -27,8 +27,8 @@ from threefold.kernel.output.finding import Severity
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.host_choice import HostState, Role
 from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import about
-from threefold.recover.estimate.outlook import RecoveryOutlook
 
 _MAX_ALERTS: Final = 3
 

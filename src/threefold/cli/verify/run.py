@@ -13,8 +13,8 @@ from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailab
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, sentence, size
-from threefold.recover.plan.log import OpenLog, open_quorum_log
-from threefold.recover.verification.verify import (
+from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
+from threefold.recover.verify_stored import (
     VerifyReport,
     costs_recovery,
     problem_record,

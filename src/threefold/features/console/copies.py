@@ -15,11 +15,11 @@ from threefold.host.init.ports import port_problem
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files.settings_files import effective
-from threefold.recover.files.file_sets import FilesRequest
+from threefold.recover.files.files_request import FilesRequest
 from threefold.recover.folder.destination import refuse_running
 from threefold.recover.folder.marker import Marker, read_marker
 from threefold.recover.folder.temporary_copy import TemporaryCopy
+from threefold.recover.postgresql_conf import effective
 from threefold.settings.console_folder import copies_folder
 from threefold.settings.sections.sections import Settings
 

@@ -1,6 +1,6 @@
 """What a recovery to a typed moment would restore, how long it would take, and why it cannot start.
 
-Where histories are undecided (recover/plan/histories.py), the preview offers the choice between them.
+Where histories are undecided (recover/plan/log_histories.py), the preview offers the choice between them.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from threefold.recover.before.recovery_points import (
     period_at,
     periods_of,
 )
+from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, Sizes, about, estimate, rates_sentences
-from threefold.recover.estimate.outlook import ReportedFiles, stored_files
 from threefold.recover.folder.destination import Destination, existing_parent
-from threefold.recover.plan.histories import HistoryChoice, part_for, within_fork
+from threefold.recover.plan.log_histories import HistoryChoice, part_for, within_fork
 from threefold.recover.plan.replay_plan import ReplayPlan, choose, pinned_snapshot, time_target, with_exact_time
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Target, Time, parse_target
 from threefold.recover.point.after_upgrade import programs_for
 from threefold.recover.point.history_question import HistoryFacts
 from threefold.recover.point.stored_histories import StoredHistories, read_open_fork
-from threefold.recover.wal.feed import room_needed
+from threefold.recover.wal.wal_feed import room_needed
 from threefold.settings.components import Components
 from threefold.storage.traffic.request_counts import Recovered
 from threefold.storage.traffic.traffic_recorder import read_record

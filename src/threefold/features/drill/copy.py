@@ -24,7 +24,7 @@ from threefold.kernel.errors import NotFound, Unavailable
 from threefold.postgres.binaries import Binaries, account
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
-from threefold.recover.folder.writing import write_durably
+from threefold.recover.folder.durable_writes import write_durably
 from threefold.recover.request import StartOptions
 from threefold.storage.vault.server_record import ServerRecord
 

@@ -17,7 +17,7 @@ from threefold.features.drill.result import Check, ForeignKeyResult, Integrity, 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import first_line
-from threefold.recover.verification.database_check import run_amcheck
+from threefold.recover.amcheck import run_amcheck
 
 _NAMED: Final = 5  # problems in a summary
 _TABLES: Final = """\

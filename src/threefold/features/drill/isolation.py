@@ -1,8 +1,8 @@
 """Disables in the copy's databases what connects to other servers, and proves that the copy cannot connect.
 
-The recovery has disabled subscriptions, job libraries and archiving (recover/server_settings/connections.py). The
-operating system does the rest where it can (sandbox.py). The measures here hold without it, and give the application a
-clear error. They change the catalogs directly, so that no event trigger of the database runs.
+The recovery has disabled subscriptions, job libraries and archiving (recover/server_settings/outbound_connections.py).
+The operating system does the rest where it can (sandbox.py). The measures here hold without it, and give the
+application a clear error. They change the catalogs directly, so that no event trigger of the database runs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from threefold.features.drill.sandbox import Sandbox
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.sql_text import literal
 from threefold.kernel.output.words import first_line
-from threefold.recover.server_settings.connections import OutboundConnection
+from threefold.recover.server_settings.outbound_connections import OutboundConnection
 
 _ATTEMPT_S: Final = 2
 _NO_RESPONSE: Final = "exit code 2"  # of pg_isready

@@ -35,7 +35,7 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.wake_up import current_leader
 from threefold.recover.estimate import estimate as recovery_time
 from threefold.recover.folder.destination import existing_parent
-from threefold.recover.plan.log import OpenLog, open_quorum_log
+from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import ReplayPlan, choose
 from threefold.recover.plan.targets import Latest
 from threefold.recover.point.protected_server import FRESH

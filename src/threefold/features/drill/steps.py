@@ -26,10 +26,10 @@ from threefold.features.drill.step_log import StepLog
 from threefold.features.drill.workspace import WORK_DIR_HINT
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.postgres.server.process import Server
-from threefold.recover.machine.requirements import LACKS
+from threefold.recover.machine.lacks import LACKS
 from threefold.recover.plan.targets import Latest
+from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest, RecoveryResult
-from threefold.recover.run import recover
 from threefold.storage.files.choice import Moment
 from threefold.storage.vault.server_record import ServerRecord
 

@@ -18,9 +18,9 @@ from pydantic import TypeAdapter
 from threefold.features.drill.result import Check, DrillResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused
+from threefold.recover.folder.durable_writes import write_durably
 from threefold.recover.folder.running_mark import present
 from threefold.recover.folder.temporary_copy import TemporaryCopy
-from threefold.recover.folder.writing import write_durably
 
 WORK_DIR_HINT: Final = "name another folder in [drill] work_dir"
 MARK: Final = "THREEFOLD_DRILL"  # in the environment of each command that a drill starts

@@ -49,7 +49,7 @@ from threefold.protect.snapshot.run import take_snapshot
 from threefold.protect.snapshot.server_record import record_server
 from threefold.protect.snapshot.settled import until_settled
 from threefold.recover.files.files_moment import newest_moment
-from threefold.recover.plan.log import open_log_quickly
+from threefold.recover.plan.recovery_log import open_log_quickly
 from threefold.settings.components import Components, agent_lock, calm_gate, conninfo_of, journal_of
 from threefold.settings.file_paths import files_folder, moving_standbys, path_at
 from threefold.settings.master_keys import keyring_from, opener_of_environment

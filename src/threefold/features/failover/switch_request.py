@@ -35,7 +35,7 @@ from threefold.protect.leader.site_paths import data_dir_of
 from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import PERIOD_S, SILENCE_S, LeaderStatus, find_leader, sequence
 from threefold.protect.reports.wake_up import may_wake, next_beacon, wake_by_stores
-from threefold.recover.folder.writing import disk_errors
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.settings.components import Components, conninfo_of, site_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.declarations import Declared, list_declarations

@@ -39,7 +39,7 @@ STALL_S: Final = 40.0  # by default, a query may delay the replay for 30 s
 _REWRITE_S: Final = 2.0
 _POLL_S: Final = 0.03
 _MAX_FENCES: Final = 10
-_PROMOTED: Final = "postgresql.auto.conf.promoted"  # as in recover/conf_files/overrides.py, which is slow to import
+_PROMOTED: Final = "postgresql.auto.conf.promoted"  # as in recover/conf_overrides.py, which is slow to import
 
 
 class RetryingSource:

@@ -27,12 +27,12 @@ from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control
 from threefold.postgres.server.folders import set_writable
 from threefold.postgres.wal.timeline import parse_history
-from threefold.recover.conf_files import overrides
+from threefold.recover import conf_overrides
 from threefold.recover.folder.destination import Destination
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import Marker, read_marker
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.machine.check import MachineCheck
-from threefold.recover.plan.log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
+from threefold.recover.machine.machine_check import MachineCheck
+from threefold.recover.plan.recovery_log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
 from threefold.recover.plan.replay_plan import choose, segment_begin
 from threefold.recover.plan.targets import Latest
 from threefold.recover.point.point_search import PointSearch
@@ -155,7 +155,7 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         settings = standby_overrides({}, size, follow="")
         configure(
             into,
-            lambda text: overrides.with_standby(text, settings),
+            lambda text: conf_overrides.with_standby(text, settings),
             notes,
             signal="standby.signal",
             server=server,

@@ -16,9 +16,9 @@ from threefold.features.standby.folder import editing_standby, has_own_rules
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files import overrides
-from threefold.recover.conf_files.settings_files import effective, of_file, parse, trusts_local_users
+from threefold.recover import conf_overrides
 from threefold.recover.folder.marker import read_marker
+from threefold.recover.postgresql_conf import effective, of_file, parse, trusts_local_users
 from threefold.recover.server_settings import local_settings
 from threefold.recover.server_settings.configure import AUTO_CONF
 from threefold.recover.server_settings.server_files import inspect_machine, usable_for_sockets
@@ -72,7 +72,9 @@ def keeping_notes(data_dir: Path, progress: Progress) -> Iterator[Progress]:
 def primary_settings(data_dir: Path) -> dict[str, str]:
     """Return the settings in a standby's files without the standby's overrides, which leaves the primary's."""
     auto_conf = data_dir / AUTO_CONF
-    altered = overrides.without_standby(auto_conf.read_text(errors="surrogateescape")) if auto_conf.exists() else ""
+    altered = (
+        conf_overrides.without_standby(auto_conf.read_text(errors="surrogateescape")) if auto_conf.exists() else ""
+    )
     return of_file(data_dir / "postgresql.conf") | dict(parse(altered))
 
 

@@ -37,9 +37,9 @@ from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, seg
 from threefold.postgres.wal.record_search import WholeRecord, find_records
 from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE
 from threefold.postgres.wal.timeline import History, history_name, parse_history, timeline_at
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import read_marker
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.wal.pg_wal import (
     create,
     publish,

@@ -42,7 +42,7 @@ from threefold.protect.files.restoring.sweep import (
 from threefold.protect.files.restoring.tree import with_parents
 from threefold.protect.files.sources.folder import followed_folders
 from threefold.recover.folder.destination import existing_parent
-from threefold.recover.folder.writing import disk_errors, write_durably
+from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Lineage, Moment, Why, as_tree
 from threefold.storage.files.set_stores import SetStores

@@ -15,10 +15,10 @@ from threefold.postgres.server.process import Server
 from threefold.postgres.wal.database_records import COPY_DATABASE
 from threefold.postgres.wal.layout import segment_name, segment_no
 from threefold.postgres.wal.record_search import WholeRecord
-from threefold.recover.conf_files import overrides
-from threefold.recover.conf_files.settings_files import effective
+from threefold.recover import conf_overrides
+from threefold.recover.folder.durable_writes import write_durably
 from threefold.recover.folder.marker import Marker, editing_marker, read_marker
-from threefold.recover.folder.writing import write_durably
+from threefold.recover.postgresql_conf import effective
 from threefold.recover.server_settings.configure import AUTO_CONF
 
 _REDO_AT: Final = 40  # checkPointCopy.redo, catalog/pg_control.h
@@ -72,7 +72,7 @@ def reduce_again(data_dir: Path) -> None:
     settings, path = effective(data_dir), data_dir / AUTO_CONF
     reduced = read_marker(data_dir).reduced
     if again := {name: own for name, (primary, own) in reduced.items() if settings.get(name) == primary}:
-        write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), again))
+        write_durably(path, conf_overrides.appended(path.read_text(errors="surrogateescape"), again))
 
 
 def missing_wal(data_dir: Path, segment_size: int) -> Lsn | None:

@@ -23,11 +23,11 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.control import read_control, read_limits
 from threefold.postgres.wal.timeline import begins_at, history_name, parse_history, timeline_at
-from threefold.recover.conf_files import overrides
+from threefold.recover import conf_overrides
 from threefold.recover.files.files_moment import newest_moment
+from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.recover.folder.marker import read_marker
-from threefold.recover.folder.writing import disk_errors, write_durably
-from threefold.recover.replay.start import Promoted
+from threefold.recover.replay.start_server import Promoted
 from threefold.recover.server_settings.configure import AUTO_CONF
 from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.recovery_reader import Extent
@@ -108,7 +108,7 @@ class Promotion:
         """
         path, setting = self._data_dir / AUTO_CONF, {"synchronous_standby_names": standby_names}
         with disk_errors(self._data_dir):
-            write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), setting))
+            write_durably(path, conf_overrides.appended(path.read_text(errors="surrogateescape"), setting))
         self._runner.server.reload()
 
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted:

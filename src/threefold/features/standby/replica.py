@@ -26,14 +26,14 @@ from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import History, begins_at, parse_history
 from threefold.protect.leader.comparison import wal_of_primary
 from threefold.protect.leader.continuity import NewPart, continuation, history_mismatch, wal_diverged, wal_removed
-from threefold.recover.conf_files.settings_files import PATRONI_CACHE
 from threefold.recover.folder.destination import Destination
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import Marker
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.machine.check import MachineCheck
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.machine.machine_check import MachineCheck
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import ReplayPlan, choose
 from threefold.recover.plan.targets import Latest
+from threefold.recover.postgresql_conf import PATRONI_CACHE
 from threefold.recover.replay.completion import prepare_replay, unlock
 from threefold.recover.server_settings.configure import write_files
 from threefold.recover.server_settings.recorded_settings import record_at

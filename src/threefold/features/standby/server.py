@@ -32,10 +32,10 @@ from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control, read_limits
 from threefold.postgres.server.folders import set_writable
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files import overrides
+from threefold.recover import conf_overrides
+from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.recover.folder.marker import read_marker
-from threefold.recover.folder.writing import disk_errors, write_durably
-from threefold.recover.replay.start import recovery_error, wait_until_open
+from threefold.recover.replay.start_server import recovery_error, wait_until_open
 from threefold.recover.server_settings import local_settings
 from threefold.recover.server_settings.configure import AUTO_CONF
 from threefold.recover.wal.uncommitted import statement
@@ -436,7 +436,7 @@ class StandbyRunner:
         before = path.read_text(errors="surrogateescape") if path.exists() else ""
         address = {name: value for name, value in self.server.addresses.items() if name != SOCKETS}
         settings = with_larger_wal_keep_size(settings, primary_settings(self.data_dir))
-        after = overrides.with_standby(before, {**address, **local_overrides(self.data_dir), **settings})
+        after = conf_overrides.with_standby(before, {**address, **local_overrides(self.data_dir), **settings})
         if after != before:
             with disk_errors(self.data_dir):
                 write_durably(path, after)

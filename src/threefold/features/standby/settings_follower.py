@@ -18,10 +18,10 @@ from threefold.features.standby.folder import allow_login, editing_standby, noti
 from threefold.features.standby.machine_fit import MachineFit
 from threefold.features.standby.server import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.recover.conf_files.settings_files import effective
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import read_marker
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
+from threefold.recover.postgresql_conf import effective
 from threefold.recover.server_settings.recorded_settings import record_after
 from threefold.recover.server_settings.server_files import adapt_standby_files, carry_over
 from threefold.storage.quorum.recovery_reader import Extent

@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from threefold.kernel.disk.atomic_file import Owner, replace_file
 from threefold.postgres.binaries import Account
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.recover.conf_files.settings_files import own_rules
+from threefold.recover.postgresql_conf import own_rules
 
 _WILDCARD_ADDRESSES = {"0.0.0.0", "*", "::"}  # noqa: S104 - what others listen on
 # Parameters for clients that a walreceiver does not use.

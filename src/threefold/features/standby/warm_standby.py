@@ -42,9 +42,9 @@ from threefold.postgres.server.control import Control, read_control
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import records, segment_no, segment_start
 from threefold.postgres.wal.timeline import fork_point, parse_history
+from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.recover.folder.marker import MARKER_DRAFT, MachineComparison, read_marker
-from threefold.recover.folder.writing import disk_errors, write_durably
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.server_settings.configure import write_files
 
 _RECORD_BYTES = 64 * 1024  # a checkpoint record has about 120 bytes

@@ -10,7 +10,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import together
 from threefold.recover.sheet.printed import changes, essentials_of, read_printed
-from threefold.recover.sheet.server import ServerFacts, read_server
+from threefold.recover.sheet.server_facts import ServerFacts, read_server
 
 KIND: Final = "sheet-outdated"
 

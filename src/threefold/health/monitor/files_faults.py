@@ -24,7 +24,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.output.words import exact_duration
 from threefold.protect.reports.files_beacon import FilesProblemKind, find_agent
-from threefold.recover.estimate.outlook import ReportedFiles, stored_files
+from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 
 _MAX_INTERVAL_S: Final = 20.0
 _LAGGING_INTERVAL_S: Final = 3.0

@@ -12,7 +12,7 @@ from threefold.kernel.output.metrics import Metric, Sample
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.line_report import LineReport
-from threefold.recover.estimate.outlook import ReportedFiles, outlook_of, snapshots_of
+from threefold.recover.estimate.current_estimate import ReportedFiles, outlook_of, snapshots_of
 
 _TASKS = {"snapshot": "snapshot", "scrub": "complete scrub", "drill": "passed drill or `threefold recover --start`"}
 

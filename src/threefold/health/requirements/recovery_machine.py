@@ -12,9 +12,9 @@ from threefold.kernel.output.finding_format import slug
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import Binaries
 from threefold.protect.snapshot.server_record import record_server
-from threefold.recover.machine.check import MachineCheck
+from threefold.recover.machine.lacks import database_names
+from threefold.recover.machine.machine_check import MachineCheck
 from threefold.recover.machine.needs import extensions_in_use, machine_needs, preloaded_libraries
-from threefold.recover.machine.requirements import database_names
 from threefold.storage.vault.server_record import ServerRecord
 
 _THIS_MACHINE: Final = "programs for recovery"

@@ -74,7 +74,7 @@ from threefold.protect.reports.store_memory import recall
 from threefold.protect.reports.stored_losses import StoredLosses
 from threefold.protect.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.recover.before.recovery_points import RecoveryPoints, read_recovery_points
-from threefold.recover.estimate.outlook import ReportedFiles, stored_files
+from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 from threefold.settings.components import Components, named_stores, primary_of
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM

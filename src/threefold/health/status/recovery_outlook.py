@@ -7,8 +7,8 @@ from typing import Final
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import exact_duration
 from threefold.recover.before.recovery_points import RecoveryPoints
+from threefold.recover.estimate.current_estimate import RecoveryOutlook, outlook_of, snapshots_of
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, about, rates_sentences, sizes_text
-from threefold.recover.estimate.outlook import RecoveryOutlook, outlook_of, snapshots_of
 from threefold.storage.vault.manifest import Summary
 
 LONG_LOG_HINT: Final = "run `threefold snapshot`; the leader's log says when it tries one"

@@ -27,7 +27,7 @@ from threefold.protect.reports.lost_commits import Loss, LossState
 from threefold.protect.reports.survival import Survival
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints
-from threefold.recover.estimate.outlook import NO_FILES, RecoveryOutlook, ReportedFiles
+from threefold.recover.estimate.current_estimate import NO_FILES, RecoveryOutlook, ReportedFiles
 
 if TYPE_CHECKING:  # loaded only with [source]
     from threefold.features.managed_database.assessment import CopyCondition

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.init.ports import localhost_problem, port_problem
-from threefold.host.init.unattended import Unattended
+from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel import local_files
 from threefold.kernel.crypto import keyfile, wrapped_keys
 from threefold.kernel.crypto.hardening import keep_out_of_dumps

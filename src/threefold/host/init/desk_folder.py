@@ -11,9 +11,9 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from threefold.host.init.create import Ports, building, write_secret
-from threefold.host.init.for_database.folder import HEAD, KEYS, create_stores, store_tables
-from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice
-from threefold.host.init.unattended import Unattended
+from threefold.host.init.for_database.new_folder import HEAD, KEYS, create_stores, store_tables
+from threefold.host.init.for_database.store_choice import DiskStoreChoice, RemoteStoreChoice
+from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel import local_files
 from threefold.settings.home import CRM_USER, REPLICATION_USER, SUPERUSER
 from threefold.settings.sections.desk import KEY_FILE

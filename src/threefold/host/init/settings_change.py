@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import tomlkit
 
-from threefold.host.init.from_stores.review import GROUPS
+from threefold.host.init.from_stores.settings_review import GROUPS
 from threefold.host.init.from_stores.successor import replace_settings
-from threefold.host.init.unattended import Unattended
+from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import Owner, owner_of, replace_file
 from threefold.kernel.errors import BadInput

@@ -2,7 +2,7 @@
 
 The leader has the end of the log in memory. Some minutes after it has begun to lead, it reads the snapshots and the
 last drill's rates, and remembers the position at which the log exceeds the limit. It reads them again at that position,
-and hourly while the log grows, so an idle system sends no request. recover/estimate/log_bound.py has the rules.
+and hourly while the log grows, so an idle system sends no request. recover/estimate/replay_limit.py has the rules.
 
 `threefold snapshot` runs as a child process at low priority, so that it does not delay commits.
 """
@@ -23,7 +23,8 @@ from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
-from threefold.recover.estimate.log_bound import (
+from threefold.recover.estimate.current_estimate import snapshots_of
+from threefold.recover.estimate.replay_limit import (
     SnapshotAttempt,
     after_long_logs,
     all_attempts,
@@ -31,7 +32,6 @@ from threefold.recover.estimate.log_bound import (
     pause_end,
     recent,
 )
-from threefold.recover.estimate.outlook import snapshots_of
 from threefold.recover.plan.replay_plan import segment_begin
 
 _MAX_POLL_S: Final = 30.0  # of the leader's status in memory

@@ -24,8 +24,8 @@ from threefold.host.systemd.unit_folder import write_unit
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.binaries import Account
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files.settings_files import conf_lines, effective, of_file
 from threefold.recover.machine.clusters import RULE_FILES, Cluster, clusters_folder
+from threefold.recover.postgresql_conf import conf_lines, effective, of_file
 
 _HEADER: Final = "# Written by Threefold: the recovered settings and access rules are in the data folder.\n"
 _ADVICE: Final = """\

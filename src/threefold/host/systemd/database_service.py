@@ -36,9 +36,9 @@ from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.folders import links
 from threefold.postgres.server.postmaster import Postmaster, postmaster_of
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files.settings_files import effective
 from threefold.recover.folder.lasting_place import temporary_parent
 from threefold.recover.machine.clusters import Cluster
+from threefold.recover.postgresql_conf import effective
 from threefold.settings.sections.sections import Settings
 
 _ALL_CLUSTERS: Final = "postgresql.service"

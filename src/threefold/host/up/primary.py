@@ -29,8 +29,8 @@ from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.primary.commit_rules import wanted_standby_names
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import MARKER_DRAFT
-from threefold.recover.folder.writing import disk_errors
 from threefold.settings.home import CRM_USER, REPLICATION_USER, Home
 from threefold.storage.vault.server_record import grant_rules
 

@@ -33,7 +33,7 @@ from threefold.kernel.process.threads import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.protect.guard.guard_wiring import guard_files
-from threefold.recover.files.file_sets import only_files_remain
+from threefold.recover.files.files_request import only_files_remain
 from threefold.recover.folder.destination import refuse_running
 from threefold.recover.plan.targets import Latest
 from threefold.settings.components import agent_lock

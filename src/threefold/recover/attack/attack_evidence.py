@@ -14,8 +14,8 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.recover.attack.attack_traces import ADDITIONS, AttackEvidence, Traces, find_traces, first_arrivals
-from threefold.recover.attack.unhide.rules import contents
 from threefold.recover.attack.unhide.signs import LAST_RUN, POSITION_BYTES, position_after, systems_in
+from threefold.recover.attack.unhide.version_rules import contents
 from threefold.recover.before.find_systems import NAME
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig, is_sftp

@@ -21,7 +21,7 @@ from enum import StrEnum
 from typing import Final
 
 from threefold.kernel.majority import QUORUM
-from threefold.recover.attack.unhide.rules import contents
+from threefold.recover.attack.unhide.version_rules import contents
 from threefold.storage.stores.object_version import History, Version, version_as_of
 
 _HOUR: Final = timedelta(hours=1)

@@ -26,12 +26,12 @@ from threefold.recover.before.recovery_points import (
     read_recovery_points,
     singles_without_log,
 )
-from threefold.recover.plan.log import opened_log
+from threefold.recover.plan.recovery_log import opened_log
 from threefold.recover.plan.replay_plan import choose, segment_begin
 from threefold.recover.plan.targets import Latest
-from threefold.recover.point.doubts import limit_doubt
-from threefold.recover.point.log_end import last_moment
+from threefold.recover.point.point_doubts import limit_doubt
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
+from threefold.recover.point.target_in_log import last_moment
 from threefold.settings.components import Components, active_site_reader
 from threefold.storage.quorum.recovery_reader import read_extent
 

@@ -17,7 +17,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.record_search import find_records
 from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, timed, timed_records
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import segment_begin
 from threefold.recover.wal.wal_scan import RESTORE_POINT
 from threefold.storage.vault.manifest import Summary

@@ -3,9 +3,9 @@
 `RecoveryPoints` has the snapshots and the range of the log. `periods_of` divides the past into periods that
 `recover --to TIME` accepts, and gaps with their cause.
 
-A part of the log is recoverable from its oldest usable snapshot to its last moment. As in recover/plan/histories.py, it
-ends at the latest when the next part begins or has a snapshot. A part whose end cannot be read is unknown, not
-recoverable. A single moment is a period without length.
+A part of the log is recoverable from its oldest usable snapshot to its last moment. As in
+recover/plan/log_histories.py, it ends at the latest when the next part begins or has a snapshot. A part whose end
+cannot be read is unknown, not recoverable. A single moment is a period without length.
 """
 
 from __future__ import annotations

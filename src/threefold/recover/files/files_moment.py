@@ -6,8 +6,8 @@ from datetime import datetime
 
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.production.recovery_marks import recoveries_in
-from threefold.recover.plan.histories import diverged_parts
-from threefold.recover.plan.log import LogExtent
+from threefold.recover.plan.log_histories import diverged_parts
+from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.wal.stop_point import StopPoint

@@ -45,11 +45,11 @@ from threefold.protect.files.sources.folder import followed_folders
 from threefold.protect.files.sources.mounts import mounted_within
 from threefold.protect.files.sources.source import excluding
 from threefold.protect.files.sources.volumes import ends_with_container, is_volume
-from threefold.recover.files.file_sets import FilesRequest, RecoveredSet, Reuse
+from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse
 from threefold.recover.folder.destination import existing_parent
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import PendingFiles, editing_marker, read_marker
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.reuse.other_files import aside_folder, inside, set_aside_differing
+from threefold.recover.reuse.aside_files import aside_folder, inside, set_aside_differing
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment, parse_moment
 from threefold.storage.files.set_stores import SetStores

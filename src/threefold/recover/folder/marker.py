@@ -17,7 +17,7 @@ from typing import Any, Final, NotRequired, TypedDict, TypeVar
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
-from threefold.recover.folder.writing import DRAFT_SUFFIX, write_durably
+from threefold.recover.folder.durable_writes import DRAFT_SUFFIX, write_durably
 
 MARKER: Final = "threefold-recovery.json"
 # A recovery that is killed while it writes its first marker leaves only this file. Such a folder counts as empty.

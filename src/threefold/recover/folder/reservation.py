@@ -10,8 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from threefold.recover.conf_files.overrides import PROMOTED
-from threefold.recover.folder.writing import disk_errors, write_durably
+from threefold.recover.conf_overrides import PROMOTED
+from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.vault.server_record import CONF
 
 _AUTO_CONF: Final = "postgresql.auto.conf"

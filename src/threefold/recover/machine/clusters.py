@@ -16,8 +16,8 @@ from typing import Final
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.user_shell import calling_shell
 from threefold.postgres.server.postmaster import postmaster_of
-from threefold.recover.conf_files.settings_files import of_file, parse
 from threefold.recover.folder.marker import has_marker
+from threefold.recover.postgresql_conf import of_file, parse
 
 RULE_FILES: Final = {"hba_file": "pg_hba.conf", "ident_file": "pg_ident.conf"}
 _DATABASES_OF_INITDB: Final = {"1", "4", "5", "pgsql_tmp"}  # template1, template0 and postgres, since version 15

@@ -19,8 +19,8 @@ from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import Binaries, installed_extensions, library_folder
 from threefold.postgres.build import missing_options
 from threefold.postgres.server.accepted_settings import rejected_settings
+from threefold.recover.machine.lacks import Offer
 from threefold.recover.machine.needs import PackageManager, for_complete_build, locales_in_use, preloaded_libraries
-from threefold.recover.machine.requirements import Offer
 from threefold.storage.vault.server_record import Installation, ServerRecord
 
 _ICU_LIBRARY: Final = re.compile(rb"libicui18n\.so\.(\d+)")

@@ -30,8 +30,8 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.words import moment
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.timeline import contains, parse_history, timeline_at
-from threefold.recover.plan.histories import HistoryChoice
-from threefold.recover.plan.log import LogExtent
+from threefold.recover.plan.log_histories import HistoryChoice
+from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Position, RestorePoint, Target, Time
 from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.manifest import Summary

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import plural, size
-from threefold.recover.plan.histories import HistoryChoice
+from threefold.recover.plan.log_histories import HistoryChoice
 
 _WIDTH: Final = 72  # an error indents its hint
 _INDENT: Final = " " * 5
@@ -67,7 +67,7 @@ class HistoryFacts:
 
 
 class UndecidedHistories(Refused, kind=Refused.kind):
-    """A person has to choose one of the ``histories``, which are oldest first (plan/histories.py)."""
+    """A person has to choose one of the ``histories``, which are oldest first (recover/plan/log_histories.py)."""
 
     def __init__(self, histories: Sequence[HistoryFacts], boundaries: tuple[int, ...], fork: int = 0) -> None:
         super().__init__(

@@ -10,7 +10,7 @@ from threefold.protect.production.origin import Origin
 from threefold.protect.production.stored_chain import StoredChain
 from threefold.protect.production.succession import Chain
 from threefold.protect.reports.leader_beacon import read_leader, sequence
-from threefold.recover.plan.log import LogExtent
+from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.point.protected_server import ProtectedServer
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.history import systems_of

@@ -23,14 +23,14 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.timed_records import commit_times
 from threefold.protect.production.open_fork import OpenFork
-from threefold.recover.plan.histories import HistoryChoice, WantedHistory, part_for, within_fork
-from threefold.recover.plan.log import LogOpener, OpenLog, open_partial_log
+from threefold.recover.plan.log_histories import HistoryChoice, WantedHistory, part_for, within_fork
+from threefold.recover.plan.recovery_log import LogOpener, OpenLog, open_partial_log
 from threefold.recover.plan.replay_plan import ReplayPlan, choose, pinned_snapshot, single_at, with_exact_time
 from threefold.recover.plan.targets import Immediate, Latest, Pinned, Position, RestorePoint, Target, Time
 from threefold.recover.point.after_upgrade import check_not_superseded, last_state_command, stopped_note
-from threefold.recover.point.log_end import check_end, find_restore_point, needs_later_report
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.recover.point.stored_histories import StoredHistories, read_open_fork
+from threefold.recover.point.target_in_log import check_end, find_restore_point, needs_later_report
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.manifest import Summary
@@ -66,7 +66,7 @@ class PointSearch:
     point_snapshot: Summary | None = None  # of the restore point, whose position can repeat in other parts
     point_at: datetime | None = None  # the time of the restore point
     report: LeaderReport | None = None  # the leader's beacon, if the search has read it
-    has_limit: bool = False  # set by doubts.py: max_wait may have let commits return after the log's end
+    has_limit: bool = False  # set by point_doubts.py: max_wait may have let commits return after the log's end
 
     async def find(self, snapshot: str | None) -> tuple[ReplayPlan, OpenLog]:
         """Choose the snapshot and the WAL for the target; return that plan, and the opened part of the log.

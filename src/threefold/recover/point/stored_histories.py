@@ -1,4 +1,4 @@
-"""Reads what the choice of a history depends on (plan/histories.py).
+"""Reads what the choice of a history depends on (recover/plan/log_histories.py).
 
 The stores have the undecided histories. A folder's marker keeps the one that its recovery has chosen.
 """
@@ -23,8 +23,8 @@ from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold.protect.reports.lost_commits import Loss
 from threefold.protect.reports.stored_losses import StoredLosses
 from threefold.recover.folder.marker import Marker, SavedHistory, read_marker
-from threefold.recover.plan.histories import HistoryChoice, diverged_parts, is_after, is_beyond_fork, is_settled
-from threefold.recover.plan.log import LogExtent, OpenLog, open_log_quickly
+from threefold.recover.plan.log_histories import HistoryChoice, diverged_parts, is_after, is_beyond_fork, is_settled
+from threefold.recover.plan.recovery_log import LogExtent, OpenLog, open_log_quickly
 from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.recover.plan.targets import Target
 from threefold.recover.point.history_question import HistoryFacts, UndecidedHistories

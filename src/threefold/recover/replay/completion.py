@@ -29,9 +29,9 @@ from threefold.postgres.wal.database_records import COPY_DATABASE, CREATE_DATABA
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
 from threefold.recover.folder.destination import Destination
+from threefold.recover.folder.durable_writes import write_durably
 from threefold.recover.folder.marker import editing_marker
-from threefold.recover.folder.writing import write_durably
-from threefold.recover.plan.log import OpenLog, has_record_after
+from threefold.recover.plan.recovery_log import OpenLog, has_record_after
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Time
 from threefold.recover.wal import wal_scan

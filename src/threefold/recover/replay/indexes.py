@@ -24,9 +24,9 @@ from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.postgres.text_indexes import PREPARE, oid_array
 from threefold.protect.snapshot.database_needs import DATABASES, CollationReader, listed_needs, with_contents
-from threefold.recover.machine.check import MachineCheck
+from threefold.recover.machine.lacks import LackEffect
+from threefold.recover.machine.machine_check import MachineCheck
 from threefold.recover.machine.needs import with_databases
-from threefold.recover.machine.requirements import LackEffect
 from threefold.recover.machine.sort_changes import CollationChange, change_of, only_version_differs
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
 

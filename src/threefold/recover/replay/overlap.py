@@ -21,8 +21,8 @@ from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import history_name
 from threefold.recover.plan.replay_plan import ReplayPlan
-from threefold.recover.replay.start import Promoted, ended_early
-from threefold.recover.wal.feed import WalFeed
+from threefold.recover.replay.start_server import Promoted, ended_early
+from threefold.recover.wal.wal_feed import WalFeed
 
 # The beginning of the restore_command: it sends the file's name to this process, and waits for the answer.
 ASK: Final = 'echo %f >&0 && read -r answer && test "$answer" = %f || exit 255'

@@ -28,9 +28,9 @@ from threefold.kernel.machine.resources import free_memory_bytes
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.temporary_folder import folder_for_server
-from threefold.recover.conf_files.settings_files import effective
 from threefold.recover.folder.destination import Destination
-from threefold.recover.server_settings.connections import PRELOADED, WORKERS_OFF, libraries_kept
+from threefold.recover.postgresql_conf import effective
+from threefold.recover.server_settings.outbound_connections import PRELOADED, WORKERS_OFF, libraries_kept
 from threefold.recover.snapshot.file_writer import sync_paths
 
 # The server takes no rows from publishers, and keeps the WAL that it has to archive.

@@ -29,7 +29,7 @@ from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
-from threefold.recover.folder.writing import disk_errors
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.replay.completion import with_identifier
 from threefold.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, database_of, number_of
 from threefold.storage.vault.chunk_store import Vault

@@ -28,7 +28,7 @@ from threefold.postgres.wal.timed_records import TimedKind, timed_backwards
 from threefold.recover.folder.destination import Destination, refuse_running
 from threefold.recover.folder.marker import Marker, ReusedFolders, read_marker
 from threefold.recover.machine.first_checks import was_used
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.recover.point.point_search import PointSearch
 from threefold.storage.vault.manifest import Summary

@@ -14,8 +14,8 @@ from threefold.postgres.wal.timeline import contains, history_name, parse_histor
 from threefold.protect.production.origin import server_of
 from threefold.recover.folder.marker import editing_marker, read_marker
 from threefold.recover.machine.first_checks import was_used
-from threefold.recover.plan.log import LogExtent, OpenLog
-from threefold.recover.point.log_end import newest_commit_in
+from threefold.recover.plan.recovery_log import LogExtent, OpenLog
+from threefold.recover.point.target_in_log import newest_commit_in
 from threefold.storage.files.choice import Moment, parse_moment
 
 

@@ -24,16 +24,16 @@ from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.files.restoring.result import Listing
 from threefold.recover.folder.destination import Destination, existing_parent
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.folder.durable_writes import disk_errors
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.recording_progress import RecordingProgress
-from threefold.recover.reuse import other_files
+from threefold.recover.reuse import aside_files
+from threefold.recover.reuse.aside_files import OldFile
 from threefold.recover.reuse.old_folder import OldFolder
-from threefold.recover.reuse.other_files import OldFile
-from threefold.recover.snapshot.comparison import Matches, chunks_of, compare
+from threefold.recover.snapshot.chunk_comparison import Matches, chunks_of, compare
 from threefold.recover.snapshot.preparation import Preparation
-from threefold.recover.snapshot.restore import delete_unknown_files
+from threefold.recover.snapshot.snapshot_restore import delete_unknown_files
 from threefold.recover.wal.stop_point import find_stop_point
 from threefold.recover.wal.wal_files import BackgroundWal
 from threefold.recover.wal.wal_scan import between, created_tablespaces
@@ -65,7 +65,7 @@ class Replacement:
         self.destination = self.preparation.destination
         into = self.destination.into
         self._staged = (self.destination.wal or into / "pg_wal") / "threefold-fetched"
-        self._aside = other_files.aside_folder(into, self.vault.clock.now()) / "data"
+        self._aside = aside_files.aside_folder(into, self.vault.clock.now()) / "data"
         self._wanted = {path: file for file in self.manifest.files if (path := self.destination.path(file.path))}
 
     async def place(self, plan: ReplayPlan, log: OpenLog) -> tuple[int, ReplayPlan, list[WholeRecord]]:
@@ -119,14 +119,14 @@ class Replacement:
 
     async def _compare(self) -> tuple[Matches, list[OldFile]]:
         """Compare the old files with the snapshot; return the chunks that can stay, and the files to set aside."""
-        files = await asyncio.to_thread(other_files.list_files, self.old.folders, self._wanted, self._staged)
+        files = await asyncio.to_thread(aside_files.list_files, self.old.folders, self._wanted, self._staged)
         present = [(file, each.path) for each in files if each.is_writable and (file := self._wanted.get(each.path))]
         namer = ChunkNamer(self.vault.keyring)
         matches = await compare(self.manifest, present, namer, self.progress, synced=self.old.shut_down)
-        unlogged = other_files.unlogged(files)
+        unlogged = aside_files.unlogged(files)
         if unlogged:
             self.progress.note("unlogged tables are empty after a recovery: the stores do not have their rows")
-        others = {each.path: each for each in (*other_files.only_here(files, self._wanted, matches), *unlogged)}
+        others = {each.path: each for each in (*aside_files.only_here(files, self._wanted, matches), *unlogged)}
         self._check_room(files, others)
         gone = {*others, self.destination.withheld_control}
         return {path: offsets for path, offsets in matches.items() if path not in gone}, list(others.values())
@@ -197,7 +197,7 @@ class Replacement:
             self.progress.note(
                 f"moving {plural(names.count, 'file')} that the snapshot lacks to {self._aside}: {names.names()}"
             )
-            other_files.set_aside(others, self.old.folders, self._aside)
+            aside_files.set_aside(others, self.old.folders, self._aside)
         self.preparation.claim()
         fetched = list((self._staged / "pg_wal").iterdir())
         delete_unknown_files(self.manifest, self.destination, [*self._wanted, *fetched])

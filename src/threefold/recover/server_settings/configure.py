@@ -2,7 +2,7 @@
 
 The server record (vault/server_record.py) supplies what the restored files lack: the settings of the command line, of
 files outside the data folder and of symbolic links, which a base backup skips. A record that is newer than the files
-replaces their values. access_rules.py does the same for pg_hba.conf and pg_ident.conf.
+replaces their values. access_files.py does the same for pg_hba.conf and pg_ident.conf.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from typing import Final
 
 from threefold.kernel.output.progress import Progress
 from threefold.protect.primary.cluster_manager import Tool
-from threefold.recover.conf_files import overrides
-from threefold.recover.conf_files.settings_files import (
+from threefold.recover import conf_overrides
+from threefold.recover.folder.durable_writes import write_durably
+from threefold.recover.postgresql_conf import (
     OPERATOR_CONF,
     PATRONI_BASE,
     conf_lines,
@@ -26,14 +27,13 @@ from threefold.recover.conf_files.settings_files import (
     tool_of,
     yielding_file,
 )
-from threefold.recover.folder.writing import write_durably
-from threefold.recover.server_settings.access_rules import update_access_rules, write_access_rules
+from threefold.recover.server_settings.access_files import update_access_rules, write_access_rules
 from threefold.storage.vault.server_record import CONF, HBA, IDENT, ServerRecord, Setting, grant_rules
 
 AUTO_CONF: Final = "postgresql.auto.conf"
 _WRITTEN: Final = "# Written by threefold recover: the snapshot does not have the primary's file.\n"
 _RECORDED: Final = "# Settings of the primary that the restored files lacked, written by threefold recover:\n"
-# Valid on the old machine only, or set by conf_files/overrides.py.
+# Valid on the old machine only, or set by recover/conf_overrides.py.
 _NOT_CARRIED: Final = frozenset(
     {"data_directory", "config_file", "hba_file", "ident_file", "external_pid_file", "hot_standby", "restore_command"}
 )
@@ -70,7 +70,7 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
     lacking = [each.name for each in (conf, auto_conf) if not each.exists()]
     if CONF in lacking:
         write_durably(conf, _WRITTEN)
-    write_durably(auto_conf, overrides.without_standby(_text(auto_conf)))
+    write_durably(auto_conf, conf_overrides.without_standby(_text(auto_conf)))
     _localize(into, [conf, auto_conf], progress)
     if server is not None:
         _write_settings(into, server, lacking)
@@ -85,7 +85,7 @@ def update_files(into: Path, progress: Progress, server: ServerRecord) -> None:
 
     This removes the standby's overrides, which the caller has to write again.
     """
-    write_durably(into / AUTO_CONF, overrides.without_standby(_text(into / AUTO_CONF)))
+    write_durably(into / AUTO_CONF, conf_overrides.without_standby(_text(into / AUTO_CONF)))
     _write_settings(into, server, ())
     _remove_operator_settings(into, progress, server)
     update_access_rules(into, progress, server)
@@ -225,12 +225,12 @@ def take_out(into: Path, name: str, progress: Progress, why: str, *, value: str 
 def set_below_manager(into: Path, settings: Mapping[str, str]) -> None:
     """Put settings in force so that Patroni or CloudNativePG can still override them when it takes over.
 
-    They are written into the file that yields to the manager (recover/conf_files/settings_files.py), and commented out
+    They are written into the file that yields to the manager (recover/postgresql_conf.py), and commented out
     in all others.
     """
     file = yielding_file(into)
     _remove_settings(into, settings)
-    write_durably(file, overrides.appended(_text(file), settings))
+    write_durably(file, conf_overrides.appended(_text(file), settings))
 
 
 def _remove_settings(into: Path, names: Iterable[str]) -> None:
@@ -247,7 +247,7 @@ def _comment_out(files: list[Path], name: str, value: str | None = None) -> list
     """
     found: list[tuple[Path, str]] = []
     for file in files:
-        text, lines = overrides.comment_out_setting(_text(file), name, value)
+        text, lines = conf_overrides.comment_out_setting(_text(file), name, value)
         if lines:
             write_durably(file, text)
             found += [(file, line) for line in lines]
@@ -276,7 +276,7 @@ def _localize(into: Path, files: list[Path], progress: Progress) -> None:
             continue
         seen.add(file)
         is_here = partial(_restored, into, file.parent)
-        local = overrides.localized(file.read_text(errors="surrogateescape"), is_here)
+        local = conf_overrides.localized(file.read_text(errors="surrogateescape"), is_here)
         for line in local.removed:
             shown = line.encode(errors="surrogateescape").decode(errors="backslashreplace")
             of = "an earlier recovery" if line.lower().startswith("recovery_target") else "the primary's machine"

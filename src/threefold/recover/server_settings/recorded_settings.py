@@ -21,8 +21,8 @@ from threefold.kernel.output.notes import Detail
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.timeline import History, contains, parse_history, timeline_at
-from threefold.recover.conf_files.overrides import SEVERED
-from threefold.recover.plan.log import LogExtent
+from threefold.recover.conf_overrides import SEVERED
+from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.plan.targets import Immediate, Latest, Target, Time
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.parts import line_of, part_of, timeline_of

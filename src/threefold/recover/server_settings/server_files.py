@@ -2,8 +2,8 @@
 
 All settings are in the data folder's files and none on the command line, so that later starts use the same ones. Two
 versions of postgresql.auto.conf are written: one for the replay, and next to it the final one, which replaces it at the
-promotion (conf_files/overrides.py). A database of Patroni or CloudNativePG has its new values in another file
-(recover/conf_files/settings_files.py).
+promotion (recover/conf_overrides.py). A database of Patroni or CloudNativePG has its new values in another file
+(recover/postgresql_conf.py).
 
 `inspect_machine` looks at this machine with the permissions of the user that PostgreSQL runs as.
 """
@@ -31,8 +31,11 @@ from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
 from threefold.protect.primary.cluster_manager import Tool
-from threefold.recover.conf_files import overrides
-from threefold.recover.conf_files.settings_files import (
+from threefold.recover import conf_overrides
+from threefold.recover.folder.durable_writes import write_durably
+from threefold.recover.machine.first_checks import check_addresses
+from threefold.recover.machine.offer import library_test
+from threefold.recover.postgresql_conf import (
     PATRONI_CACHE,
     effective,
     of_file,
@@ -40,9 +43,6 @@ from threefold.recover.conf_files.settings_files import (
     trusts_local_users,
     yielding_file,
 )
-from threefold.recover.folder.writing import write_durably
-from threefold.recover.machine.first_checks import check_addresses
-from threefold.recover.machine.offer import library_test
 from threefold.recover.server_settings import local_settings
 from threefold.recover.server_settings.configure import (
     AUTO_CONF,
@@ -51,8 +51,8 @@ from threefold.recover.server_settings.configure import (
     update_files,
     write_files,
 )
-from threefold.recover.server_settings.connections import DECIDED, PRELOADED, WORKERS_OFF, OutboundConnections
 from threefold.recover.server_settings.local_settings import MachineChecks
+from threefold.recover.server_settings.outbound_connections import DECIDED, PRELOADED, WORKERS_OFF, OutboundConnections
 from threefold.storage.vault.server_record import CONF, ServerRecord
 
 _SOCKETS: Final = "unix_socket_directories"
@@ -93,7 +93,7 @@ class ServerFiles:
     restore_command: str
     chosen: Mapping[str, str] = field(default_factory=dict)
     connections: OutboundConnections | None = None
-    start_overrides: dict[str, str] = field(default_factory=lambda: dict(overrides.SEVERED))
+    start_overrides: dict[str, str] = field(default_factory=lambda: dict(conf_overrides.SEVERED))
     raised: dict[str, str] = field(default_factory=dict)  # for the replay only: the final values are lower
     highest_limits: Mapping[str, str] = field(default_factory=dict)
     # `last_limits` is None while it is unknown; the caller then calls `keep_limits` after the replay.
@@ -188,7 +188,7 @@ class ServerFiles:
             f"the settings of this recovery are in {yielding_file(self.into).name}; those of {self.manager} replace "
             f"them when it takes over{', so give it none that reach production' if isolated else ''}"
         )
-        if altered := sorted(of_file(self.into / overrides.PROMOTED).keys() - WORKERS_OFF.keys()):
+        if altered := sorted(of_file(self.into / conf_overrides.PROMOTED).keys() - WORKERS_OFF.keys()):
             self.progress.note(
                 f"ALTER SYSTEM on the old server has set {', '.join(altered)}. That hides the values of "
                 f"{self.manager} here and on clones, until ALTER SYSTEM RESET"
@@ -238,15 +238,15 @@ class ServerFiles:
             set_below_manager(self.into, raised)
         elif raised:
             path = self.into / AUTO_CONF
-            write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), raised))
+            write_durably(path, conf_overrides.appended(path.read_text(errors="surrogateescape"), raised))
 
     def put_final_files(self) -> None:
         """Replace the settings of the replay by the final ones, after the promotion."""
-        final = self.into / overrides.PROMOTED
+        final = self.into / conf_overrides.PROMOTED
         if final.exists():  # PostgreSQL could not run its recovery_end_command
             write_durably(self.into / AUTO_CONF, final.read_text(errors="surrogateescape"))
             final.unlink()
-        (self.into / overrides.REPLAYING).unlink(missing_ok=True)
+        (self.into / conf_overrides.REPLAYING).unlink(missing_ok=True)
 
     async def put_in_force(self, server: Server) -> None:
         """Make the promoted server use its final settings: by a reload, or by a restart if limits were raised."""
@@ -281,21 +281,21 @@ class ServerFiles:
     def _write(self) -> None:
         """Write both versions of postgresql.auto.conf: the one for the replay, and the final one next to it."""
         auto_conf = self.into / AUTO_CONF
-        promoted = self.into / overrides.PROMOTED
+        promoted = self.into / conf_overrides.PROMOTED
         final = (promoted if promoted.exists() else auto_conf).read_text(errors="surrogateescape")
         settings = {**self.start_overrides, **self.chosen}
-        replaying = overrides.while_replaying(self.restore_command, self.raised)
+        replaying = conf_overrides.while_replaying(self.restore_command, self.raised)
         if self.manager:
             # Subscriptions that still name production's slots must stay disabled under the manager, too.
             isolated = self.connections is not None and self.connections.isolated
             above = {name: settings.pop(name) for name in WORKERS_OFF if isolated}
             set_below_manager(self.into, settings)
-            final = overrides.without(final, settings)
+            final = conf_overrides.without(final, settings)
             settings = above
             del replaying["max_standby_archive_delay"]  # it would stay if Patroni starts the replay
-        final = overrides.appended(final, settings) if settings else final
+        final = conf_overrides.appended(final, settings) if settings else final
         write_durably(promoted, final)
-        write_durably(auto_conf, overrides.appended(final, replaying))
+        write_durably(auto_conf, conf_overrides.appended(final, replaying))
 
 
 def socket_folders(into: Path, server: Server, progress: Progress, *, recorded: bool) -> str:
@@ -324,12 +324,12 @@ async def carry_over(
 ) -> None:
     """Give a standby's files the primary's newer settings and rules. Its own overrides remain."""
     path = into / AUTO_CONF
-    own = overrides.of_standby(path.read_text(errors="surrogateescape"))
+    own = conf_overrides.of_standby(path.read_text(errors="surrogateescape"))
     try:
         update_files(into, progress, record)
         await adapt_standby_files(into, server, progress, chosen)
     finally:
-        write_durably(path, overrides.with_standby(path.read_text(errors="surrogateescape"), own))
+        write_durably(path, conf_overrides.with_standby(path.read_text(errors="surrogateescape"), own))
 
 
 async def adapt_standby_files(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> None:
@@ -346,7 +346,7 @@ async def adapt_standby_files(into: Path, server: Server, progress: Progress, ch
         changes = await adapt(into, server, progress, chosen)
         if changes:
             path = into / AUTO_CONF
-            write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), changes))
+            write_durably(path, conf_overrides.appended(path.read_text(errors="surrogateescape"), changes))
 
 
 async def adapt_file_settings(

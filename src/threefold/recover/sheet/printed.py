@@ -17,10 +17,10 @@ from typing import Final
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import ThreefoldError
-from threefold.recover.sheet.machine import database_service, has_database_service, port_of
+from threefold.recover.sheet.machine_steps import database_service, has_database_service, port_of
+from threefold.recover.sheet.reaching_stores import argument_of, certificates_of, checksum, login_of, stores_on_sheet
 from threefold.recover.sheet.release import other_standbys
-from threefold.recover.sheet.server import ServerFacts
-from threefold.recover.sheet.stores import argument_of, certificates_of, checksum, login_of, stores_on_sheet
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store import Store

@@ -22,12 +22,10 @@ from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import find_binaries
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.protect.reports.store_memory import recall
-from threefold.recover.sheet.machine import compose_up, needs_of, port_of
+from threefold.recover.sheet.machine_steps import compose_up, needs_of, port_of
 from threefold.recover.sheet.page import Sheet, title_of, to_html
 from threefold.recover.sheet.printed import file_sets, read_printed, record_printed
-from threefold.recover.sheet.release import release_steps
-from threefold.recover.sheet.server import TIMEOUT_S, ServerFacts, read_server, with_databases
-from threefold.recover.sheet.stores import (
+from threefold.recover.sheet.reaching_stores import (
     argument_of,
     certificate_file,
     certificate_needs,
@@ -35,6 +33,8 @@ from threefold.recover.sheet.stores import (
     disk_of,
     stores_on_sheet,
 )
+from threefold.recover.sheet.release import release_steps
+from threefold.recover.sheet.server_facts import TIMEOUT_S, ServerFacts, read_server, with_databases
 from threefold.settings.components import Components, primary_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings

@@ -9,9 +9,9 @@ from threefold.protect.primary.active_site import slot_name
 from threefold.protect.primary.cluster_manager import Tool, is_ours
 from threefold.protect.primary.commit_rules import all_required, listed_standbys
 from threefold.protect.primary.manager_advice import NAMES
-from threefold.recover.sheet.machine import database_service, has_database_service, host_of, port_of
+from threefold.recover.sheet.machine_steps import database_service, has_database_service, host_of, port_of
 from threefold.recover.sheet.page import SheetStep
-from threefold.recover.sheet.server import ServerFacts
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings
 

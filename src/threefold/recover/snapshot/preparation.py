@@ -20,8 +20,8 @@ from datetime import datetime
 from threefold.kernel.output.progress import Progress
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import Marker, write_marker
-from threefold.recover.snapshot.comparison import Matches
-from threefold.recover.snapshot.restore import restore
+from threefold.recover.snapshot.chunk_comparison import Matches
+from threefold.recover.snapshot.snapshot_restore import restore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest
 

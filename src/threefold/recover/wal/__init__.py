@@ -6,7 +6,7 @@ and keeps the records that a recovery has to know, and `pg_wal.py` writes them a
 
 `stop_point.py` then finds the exact end of the replay and cuts the WAL there. It searches the files with
 `restored_wal.py`, and `uncommitted.py` handles statements such as a DROP DATABASE that had not committed at the target.
-`timelines.py` makes PostgreSQL follow the right timeline.
+`timeline_selection.py` makes PostgreSQL follow the right timeline.
 
-A long log is replayed while it is fetched: `feed.py` finds how far that is safe, and `feed.py` sets the pace.
+A long log is replayed while it is fetched: `wal_feed.py` finds how far that is safe, and `wal_feed.py` sets the pace.
 """

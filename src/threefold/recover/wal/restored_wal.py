@@ -34,7 +34,7 @@ _BLOCK_HAS_IMAGE: Final = 0x10
 
 @dataclass(frozen=True, slots=True)
 class ReplayHorizon:
-    """The point before which the WAL may already be replayed and deleted, while the fetch goes on (feed.py).
+    """The point before which the WAL may already be replayed and deleted, while the fetch goes on (wal_feed.py).
 
     That point is ``until``. The WAL before it cannot be searched again, so two facts about it are kept: ``quiet_from``
     is the end of its last transaction, and ``last_commit`` the time of its last commit.

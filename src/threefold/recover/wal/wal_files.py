@@ -22,11 +22,11 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timed_records import TimedKind, timed_backwards
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import ReplayPlan, segment_begin
 from threefold.recover.plan.targets import Time
-from threefold.recover.wal.feed import WalFeed
 from threefold.recover.wal.pg_wal import WalFiles, refuse_early_end, refuse_gap, sync_wal, write_histories
+from threefold.recover.wal.wal_feed import WalFeed
 from threefold.recover.wal.wal_scan import Piece, WalScan
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.manifest import Summary
@@ -138,8 +138,8 @@ async def _place(
     """Write the history files and the log into ``pg_wal``, and return the scan that has seen the log.
 
     The segments are not synced. ``newest`` is the timeline to replay: the history files of later ones are left out,
-    because PostgreSQL would follow them (timelines.py). ``enough`` can end the fetch before ``end``, and ``feed`` can
-    slow it down.
+    because PostgreSQL would follow them (timeline_selection.py). ``enough`` can end the fetch before ``end``, and
+    ``feed`` can slow it down.
     """
     pg_wal = into / "pg_wal"
     start = segment_begin(snapshot)

@@ -7,7 +7,7 @@ from typing import Final
 
 from threefold.kernel.output.words import plural
 from threefold.protect.reports.lost_data import DATABASE, FILES, INTACT, OTHER, RUN, STORE, Damage
-from threefold.recover.verification.verify import VerifyReport, store_of
+from threefold.recover.verify_stored import VerifyReport, store_of
 from threefold.storage.quorum.object_keys import EPOCHS, LOG, WAL
 from threefold.storage.vault import manifest, pack
 from threefold.upkeep.lost_data.review import Evidence

@@ -35,7 +35,7 @@ from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.binaries import account
 from threefold.recover.before.first_questions import protected_server
 from threefold.recover.before.takeover_checks import refuse_during_switch
-from threefold.recover.files.file_sets import FilesRequest, only_files_remain
+from threefold.recover.files.files_request import FilesRequest, only_files_remain
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.lasting_place import parent_among, temporary_parent
 from threefold.recover.folder.marker import has_marker, read_marker

@@ -14,8 +14,8 @@ from threefold.features.failover.switching.steps import Switch
 from threefold.features.standby.folder import editing_standby
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.postgres.server.control import system_identifier_of
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import read_marker
-from threefold.recover.folder.writing import disk_errors
 
 
 def mark_copy(data_dir: Path, switch: Switch, new_id: str) -> str:

@@ -44,7 +44,7 @@ from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.protect.reports.rollbacks import read_voters
 from threefold.protect.reports.wake_up import request_wake_up
-from threefold.recover.replay.start import Promoted
+from threefold.recover.replay.start_server import Promoted
 from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.claim import highest_claim

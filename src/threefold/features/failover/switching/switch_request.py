@@ -27,7 +27,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.words import duration, size
 from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.recover.machine.requirements import LACKS
+from threefold.recover.machine.lacks import LACKS
 
 _WARM_S: Final = 2.0  # measured in docs/explanation/performance.md
 

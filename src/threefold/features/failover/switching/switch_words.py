@@ -9,7 +9,7 @@ from threefold.features.failover.agent_beacon import AgentStatus
 from threefold.features.failover.switching.steps import StepKind, Switch
 from threefold.features.failover.switching.switch_request import SwitchRequest
 from threefold.kernel.output.words import duration
-from threefold.recover.machine.requirements import LACKS
+from threefold.recover.machine.lacks import LACKS
 
 QUIET_S: Final = 5.0  # most steps take less, and need no explanation
 STEP_TEXTS: Final = {

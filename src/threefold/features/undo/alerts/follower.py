@@ -25,7 +25,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.sql import read_only_session
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, read_leader, sequence
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.storage.quorum.bundles import read_bundles
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver

@@ -31,7 +31,7 @@ from threefold.kernel.output.metrics import Metric
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.report import Report
 from threefold.postgres.wal.timeline import parse_history
-from threefold.recover.plan.log import LogExtent, OpenLog
+from threefold.recover.plan.recovery_log import LogExtent, OpenLog
 from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault

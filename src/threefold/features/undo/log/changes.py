@@ -23,7 +23,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_counts import CountedTransaction
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 
 _MAX_DEFERRED: Final = 20_000
 

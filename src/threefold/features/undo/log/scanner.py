@@ -22,7 +22,7 @@ from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap import HeapDecoder, PositionFinder, XidMark, precedes, to_datetime, to_microseconds
 from threefold.postgres.wal.heap_events import FileCreated, HeapEvent, LockEvent, RowEvent, TransactionEnd
 from threefold.postgres.wal.layout import PAGE_BYTES
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 
 WINDOW_BYTES: Final = 16 * 2**20  # a segment of the log, which the stores return as a whole
 _SINGLE_WINDOWS: Final = 16

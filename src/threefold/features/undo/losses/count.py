@@ -30,7 +30,7 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import SESSION
 from threefold.protect.production.succession import Succession
 from threefold.protect.reports.lost_commits import LossCount
-from threefold.recover.plan.log import OpenLog, opened_log
+from threefold.recover.plan.recovery_log import OpenLog, opened_log
 from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.parts import line_of, timeline_of

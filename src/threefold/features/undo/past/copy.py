@@ -39,16 +39,16 @@ from threefold.postgres.wal.layout import PAGE_BYTES, segment_name
 from threefold.postgres.wal.tablespace_records import keep_tablespaces_inside
 from threefold.postgres.wal.timeline import History, parse_history, timeline_at
 from threefold.protect.snapshot.database_needs import CollationReader
-from threefold.recover.conf_files.settings_files import conf_lines
 from threefold.recover.folder.destination import Destination
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import Marker
 from threefold.recover.folder.temporary_copy import TemporaryCopy
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.machine.check import MachineCheck
+from threefold.recover.machine.machine_check import MachineCheck
 from threefold.recover.machine.sort_changes import change_of
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest
+from threefold.recover.postgresql_conf import conf_lines
 from threefold.recover.replay.selected_databases import REPLAY_SETTINGS, InvalidPages
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.snapshot.preparation import Preparation

@@ -20,8 +20,8 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.binaries import Binaries
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.plan.log import OpenLog, open_quorum_log
+from threefold.recover.folder.durable_writes import disk_errors
+from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import ReplayPlan, choose
 from threefold.recover.plan.targets import Position, RestorePoint
 from threefold.storage.stores.store import ObjectStore

@@ -15,7 +15,7 @@ from typing import Any, Final
 import psycopg
 
 from threefold.health.requirements.files_survey import Survey, survey
-from threefold.host.init.for_database.stores import overlap
+from threefold.host.init.for_database.store_choice import overlap
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.network.deadline import deadline

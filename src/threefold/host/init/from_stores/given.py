@@ -25,7 +25,7 @@ from urllib.parse import unquote
 from threefold.host.init.create import BUCKET, STORES, free_ports
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.for_database.sftp import names_sftp, sftp_store
-from threefold.host.init.for_database.stores import bucket_of
+from threefold.host.init.for_database.store_choice import bucket_of
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk import secret_file

@@ -13,7 +13,7 @@ from itertools import combinations
 
 from threefold.host.init.create import STORES
 from threefold.host.init.from_stores.given import GivenStore
-from threefold.host.init.from_stores.reading import StoredSystem
+from threefold.host.init.from_stores.stored_system import StoredSystem
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.sections.toml_tables import Tables

@@ -20,7 +20,7 @@ from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, UnsuitedOpener
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError, UnknownMasterKey
-from threefold.recover.attack.unhide.rules import contents, from_moment
+from threefold.recover.attack.unhide.version_rules import contents, from_moment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind, claimed_log
 from threefold.storage.quorum.store_status import Format

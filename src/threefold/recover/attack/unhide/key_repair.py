@@ -13,7 +13,7 @@ from threefold.kernel.errors import Damaged, ThreefoldError, UnknownMasterKey
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.recover.attack.unhide.authenticity import verify
-from threefold.recover.attack.unhide.rules import Authentic, contents
+from threefold.recover.attack.unhide.version_rules import Authentic, contents
 from threefold.storage.stores.object_version import History, Version
 from threefold.storage.stores.versions import BucketVersions, RequestFailed
 from threefold.storage.vault import manifest

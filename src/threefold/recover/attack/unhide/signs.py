@@ -17,7 +17,7 @@ from typing import Final
 from threefold.kernel.crypto.wrapped_keys import describe
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.recover.attack.unhide.rules import contents, is_untouched
+from threefold.recover.attack.unhide.version_rules import contents, is_untouched
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.object_version import History

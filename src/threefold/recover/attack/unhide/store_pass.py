@@ -1,4 +1,4 @@
-"""Runs `threefold store unhide`: makes the right version of each key the current one (rules.py).
+"""Runs `threefold store unhide`: makes the right version of each key the current one (version_rules.py).
 
 `Unhide` first runs the checks on all stores, which write nothing. A `StorePass` then goes through all keys of a store.
 
@@ -25,11 +25,11 @@ from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
-from threefold.recover.attack.unhide import authenticity, rules
+from threefold.recover.attack.unhide import authenticity, version_rules
 from threefold.recover.attack.unhide.authenticity import LogIdentity, format_in, header_in, segment_header
 from threefold.recover.attack.unhide.key_repair import KeyRepair, StoreOutcome
-from threefold.recover.attack.unhide.rules import Authentic, contents, is_untouched, was_deleted
 from threefold.recover.attack.unhide.signs import LAST_RUN
+from threefold.recover.attack.unhide.version_rules import Authentic, contents, is_untouched, was_deleted
 from threefold.storage.files import object_keys as file_keys
 from threefold.storage.kinds import LASTING_BEACONS, Care, prefixes_with
 from threefold.storage.quorum import intake, object_keys
@@ -75,8 +75,8 @@ class StorePass:
         self._dry_run = dry_run
         lacking = _may_lack_keys(identity, keyring, since)
         self._keys = KeyRepair(bucket, keyring, progress, since=since, dry_run=dry_run, may_lack_keys=lacking)
-        self._prunes = rules.Prunes()
-        self._cover = rules.SegmentCover()
+        self._prunes = version_rules.Prunes()
+        self._cover = version_rules.SegmentCover()
         self._needed_packs: set[str] = set()
         self._manifests: dict[History, Version] = {}  # with the version to restore
         self._logs: set[int] = set()  # of authentic objects
@@ -124,11 +124,11 @@ class StorePass:
 
     async def _tree(self, prefix: str) -> list[History]:
         """Return the history of each key under ``prefix``, from the version that was current at ``since``."""
-        return [rules.from_moment(each, self._since) for each in await self._bucket.tree(f"{prefix}/")]
+        return [version_rules.from_moment(each, self._since) for each in await self._bucket.tree(f"{prefix}/")]
 
     async def _history(self, key: str) -> History:
         """Return the versions of one key, from the one that was current at ``since``."""
-        return rules.from_moment(await self._bucket.history(key), self._since)
+        return version_rules.from_moment(await self._bucket.history(key), self._since)
 
     # --- objects that Threefold replaces or prunes ---
 
@@ -136,7 +136,7 @@ class StorePass:
         """Restore the authentic wrapped keys that are in use, and hide false and replaced ones."""
         histories = await self._tree(object_keys.WRAPPED)
         found = {each: await self._keys.first_authentic(contents(each)) for each in histories}
-        replaced = rules.replaced_wrapped_keys([each for each in found.values() if each], self._keyring)
+        replaced = version_rules.replaced_wrapped_keys([each for each in found.values() if each], self._keyring)
 
         async def settle(history: History) -> None:
             """Restore or hide one wrapped key, or leave a replaced one that was never touched."""
@@ -247,7 +247,7 @@ class StorePass:
         listed = await self._bucket.folder(
             f"{object_keys.log_prefix(epoch)}/", after=object_keys.slot_key(epoch, first - 1)
         )
-        histories = [rules.from_moment(each, self._since) for each in listed.histories]
+        histories = [version_rules.from_moment(each, self._since) for each in listed.histories]
         await self._keys.each(histories, partial(self._slot, trimmed=covered))
         if not covered:
             await self._short_bundles(epoch, first)
@@ -256,7 +256,7 @@ class StorePass:
         """Repair the short bundles of an epoch from the slot ``first`` on."""
 
         async def settle(history: History) -> None:
-            await self._keys.repair(rules.from_moment(history, self._since))
+            await self._keys.repair(version_rules.from_moment(history, self._since))
 
         after = object_keys.short_bundles_from(epoch, first)
         listed = await self._bucket.folder(f"{object_keys.bundle_prefix(epoch)}/", after=after)
@@ -293,9 +293,9 @@ class StorePass:
                 claims[number] = history
             else:
                 false.append(history)
-        last = rules.last_unbroken_claim(claims.keys(), self._started)
-        false += [claims.pop(number) for number in list(claims) if number > last + rules.MAX_UNUSED_EPOCHS]
-        if last > self._started + rules.MAX_UNUSED_EPOCHS:
+        last = version_rules.last_unbroken_claim(claims.keys(), self._started)
+        false += [claims.pop(number) for number in list(claims) if number > last + version_rules.MAX_UNUSED_EPOCHS]
+        if last > self._started + version_rules.MAX_UNUSED_EPOCHS:
             self._keys.outcome.notes.append(
                 f"epochs {self._started + 1} to {last} are claimed but unused, which slows every reader; "
                 "if the attacker has claimed them, add --since with a time before the attack"

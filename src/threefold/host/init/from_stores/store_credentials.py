@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from threefold.host.init.from_stores.folder import store_table
 from threefold.host.init.from_stores.given import GivenStore
 from threefold.host.init.from_stores.members import Member, is_at
-from threefold.host.init.from_stores.reading import unreadable, why_unused
+from threefold.host.init.from_stores.rebuilt_folder import store_table
+from threefold.host.init.from_stores.stored_system import unreadable, why_unused
 from threefold.host.init.from_stores.successor import is_new, replace_settings
 from threefold.host.init.settings_change import store_secret
 from threefold.kernel import local_files

@@ -1,7 +1,7 @@
 """Finds the settings that wait for a secret after a recovery, and switches them on when it is given.
 
-A stored reference could name any file, such as the master key (review.py). So none is followed: each secret is given
-again, gets a file of its own in secrets/, and the reference is replaced.
+A stored reference could name any file, such as the master key (settings_review.py). So none is followed: each secret is
+given again, gets a file of its own in secrets/, and the reference is replaced.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.host.init.from_stores.review import FILE_KEYS, HeldSettings, leaves_of, review
+from threefold.host.init.from_stores.settings_review import FILE_KEYS, HeldSettings, leaves_of, review
 from threefold.host.init.from_stores.successor import at_server_of
 from threefold.host.init.settings_change import change_settings
-from threefold.host.init.unattended import URL_KEYS
+from threefold.host.init.unattended_choices import URL_KEYS
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file

@@ -18,8 +18,8 @@ from urllib.parse import unquote
 
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.output.progress import Progress
-from threefold.recover.conf_files.settings_files import own_rules
-from threefold.recover.folder.writing import write_durably
+from threefold.recover.folder.durable_writes import write_durably
+from threefold.recover.postgresql_conf import own_rules
 from threefold.storage.vault.server_record import HBA, IDENT, HbaRule, IdentMapping, ServerRecord
 
 _WRITTEN: Final = "# Written by threefold recover, from the rules that the primary had.\n"

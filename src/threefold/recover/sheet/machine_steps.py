@@ -12,7 +12,7 @@ from threefold.kernel.installation import Kind, how_to_get, in_image, install_co
 from threefold.kernel.version import version
 from threefold.recover.machine import needs as packages
 from threefold.recover.machine.needs import MachineNeed, locales_in_use, module_needs
-from threefold.recover.sheet.server import ServerFacts
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings
 

@@ -21,7 +21,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timed_records import commit_times, timed
-from threefold.recover.plan.log import OpenLog
+from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import ReplayPlan, checked_end, choose, usable_snapshots
 from threefold.recover.plan.targets import Position, RestorePoint, Time
 from threefold.recover.point.after_upgrade import last_state_command

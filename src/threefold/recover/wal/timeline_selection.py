@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from threefold.postgres.wal.timeline import history_name
-from threefold.recover.conf_files.overrides import REPLAYING
+from threefold.recover.conf_overrides import REPLAYING
 
 
 def restore_command(*, snapshot: int, wanted: int, known: Collection[int], highest: int = 0) -> str:

@@ -14,7 +14,7 @@ from threefold.kernel.output.notes import Doubt, FilesDoubt, InResult
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.production.recovery_marks import recoveries_in
 from threefold.protect.reports.lost_commits import marked
-from threefold.recover.plan.log import LogExtent
+from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.protected_server import LeaderReport

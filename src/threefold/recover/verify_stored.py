@@ -33,7 +33,7 @@ from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
 from threefold.protect.files.restoring.result import Listing
-from threefold.recover.plan.log import OpenLog, open_quorum_log
+from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate
 from threefold.storage.files import object_keys, objects
@@ -102,7 +102,7 @@ def problem_record(finding: Finding) -> dict[str, str | bool]:
 
 @dataclass(slots=True)
 class VerifiedSet:
-    """What was checked of one set of the application's files (verify.py).
+    """What was checked of one set of the application's files (verify_stored.py).
 
     ``incomplete`` says why the stores lack some of its files.
     """

@@ -22,10 +22,10 @@ from threefold.postgres.binaries import Account, Binaries, account
 from threefold.postgres.server.copied_sequences import MANUAL_REPAIR
 from threefold.postgres.server.process import Server
 from threefold.recover.folder.destination import Destination
-from threefold.recover.folder.writing import disk_errors
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.machine.first_checks import check_first, inaccessible_parent
 from threefold.recover.placement import Placement
-from threefold.recover.plan.log import LogOpener, only_store, open_quorum_log
+from threefold.recover.plan.recovery_log import LogOpener, only_store, open_quorum_log
 from threefold.recover.plan.targets import Pinned
 from threefold.recover.planning import Planner
 from threefold.recover.point.point_search import PointSearch
@@ -33,13 +33,13 @@ from threefold.recover.point.verdict import Verdict, verdict_of
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.replay.completion import Replay, unlock
 from threefold.recover.replay.indexes import IndexRebuild
-from threefold.recover.replay.opening import Opening
+from threefold.recover.replay.open_server import Opening
 from threefold.recover.replay.overlap import StartOver
 from threefold.recover.replay.private_replay import NO_OUTBOUND
-from threefold.recover.replay.start import Promoted
+from threefold.recover.replay.start_server import Promoted
 from threefold.recover.request import RecoveryRequest, RecoveryResult, StartOptions
 from threefold.recover.reuse.old_folder import OldFolder, find_old_folder
-from threefold.recover.server_settings.connections import OutboundConnections
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.recover.wal.stop_point import shown
 from threefold.storage.stores.store import ObjectStore

@@ -25,8 +25,8 @@ from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history
-from threefold.recover.conf_files.overrides import HISTORY_MARKS
-from threefold.recover.folder.writing import write_durably
+from threefold.recover.conf_overrides import HISTORY_MARKS
+from threefold.recover.folder.durable_writes import write_durably
 
 _SEGMENT: Final = re.compile(r"\b[0-9A-F]{24}\b")
 _CALLS_PER_SEARCH: Final = 10  # a search reads the status of every process of this machine

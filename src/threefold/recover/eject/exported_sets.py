@@ -19,7 +19,7 @@ from threefold.protect.files.reporting.retired import retired_sets
 from threefold.protect.files.restoring.doubts import gap_notes
 from threefold.protect.files.restoring.restore import Existing, restore_files
 from threefold.protect.files.restoring.result import Listing, unstored_lines
-from threefold.recover.folder.writing import disk_errors, write_durably
+from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
 from threefold.storage.files.set_stores import SetStores

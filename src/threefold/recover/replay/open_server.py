@@ -21,12 +21,12 @@ from threefold.kernel.output.progress import Progress
 from threefold.postgres.server import copied_sequences, unlogged_sequences
 from threefold.postgres.server.control import read_control
 from threefold.postgres.server.process import Server
-from threefold.recover.conf_files.settings_files import effective
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import editing_marker
 from threefold.recover.folder.reservation import end_reservation, reserve
-from threefold.recover.folder.writing import disk_errors
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Time
+from threefold.recover.postgresql_conf import effective
 from threefold.recover.replay.completion import Replay, unlock
 from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.overlap import ASK, StartOver, replay_while_fetching
@@ -39,13 +39,13 @@ from threefold.recover.replay.private_replay import (
     sync_data_folder,
 )
 from threefold.recover.replay.selected_databases import SelectedDatabases
-from threefold.recover.replay.start import Promoted, ended_early, mark_history, start_and_promote
+from threefold.recover.replay.start_server import Promoted, ended_early, mark_history, start_and_promote
 from threefold.recover.server_settings import local_settings
-from threefold.recover.server_settings.connections import OutboundConnections
+from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.recover.server_settings.server_files import ServerFiles
-from threefold.recover.wal.feed import WalFeed
 from threefold.recover.wal.restored_wal import RestoredWal
 from threefold.recover.wal.stop_point import shown
+from threefold.recover.wal.wal_feed import WalFeed
 from threefold.storage.vault.server_record import ServerRecord
 
 MAX_PREPARED: Final = "max_prepared_transactions"

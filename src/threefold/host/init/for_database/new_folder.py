@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.init.create import BUCKET, building, create_store, write_secret
-from threefold.host.init.for_database.files import ApplicationPath
-from threefold.host.init.for_database.login import DatabaseLogin
-from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice
-from threefold.host.init.unattended import Unattended
+from threefold.host.init.for_database.database_login import DatabaseLogin
+from threefold.host.init.for_database.file_choice import ApplicationPath
+from threefold.host.init.for_database.store_choice import DiskStoreChoice, RemoteStoreChoice
+from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.settings.sections.sections import Settings, load

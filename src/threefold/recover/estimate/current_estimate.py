@@ -11,7 +11,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.files_beacon import SetStatus
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.recover.estimate.estimate import Rates, Sizes, Times, estimate
-from threefold.recover.estimate.log_bound import allowed_log_bytes
+from threefold.recover.estimate.replay_limit import allowed_log_bytes
 from threefold.recover.plan.replay_plan import segment_begin
 from threefold.storage.vault.manifest import Summary
 

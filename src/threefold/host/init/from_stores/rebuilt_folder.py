@@ -16,8 +16,8 @@ from pydantic import ValidationError
 
 from threefold.host.init.create import BUCKET, building, store_ports, write_secret
 from threefold.host.init.from_stores.members import Member
-from threefold.host.init.from_stores.reading import StoredSystem
-from threefold.host.init.from_stores.review import HeldSettings, review, whole_table
+from threefold.host.init.from_stores.settings_review import HeldSettings, review, whole_table
+from threefold.host.init.from_stores.stored_system import StoredSystem
 from threefold.host.init.from_stores.successor import MARK_TEXT
 from threefold.host.serving.settings_keeper import OWN_SECRETS
 from threefold.kernel import local_files

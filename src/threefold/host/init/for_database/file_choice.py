@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.init.for_database import samples
+from threefold.host.init.for_database.database_login import DatabaseLogin
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.login import DatabaseLogin
 from threefold.host.init.for_database.samples import MAX_FOLLOWED, Lookup, compare
-from threefold.host.init.for_database.stores import overlap
+from threefold.host.init.for_database.store_choice import overlap
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import quoted

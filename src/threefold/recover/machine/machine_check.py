@@ -31,8 +31,7 @@ from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.postgres.server.temporary_folder import folder_for_server
 from threefold.protect.snapshot.database_needs import UNKNOWN_ORDER
-from threefold.recover.machine.offer import has_same_libraries, inspect_offer, offers_all
-from threefold.recover.machine.requirements import (
+from threefold.recover.machine.lacks import (
     Lack,
     LackEffect,
     database_names,
@@ -40,6 +39,7 @@ from threefold.recover.machine.requirements import (
     lacks,
     other_processor,
 )
+from threefold.recover.machine.offer import has_same_libraries, inspect_offer, offers_all
 from threefold.recover.machine.sort_changes import CollationChange, change_of
 from threefold.storage.vault.server_record import Collation, ServerRecord
 

@@ -29,7 +29,8 @@ _UNKNOWN: Final = "is unknown to this version"
 _WEB: Final = "listen public_url tls_certificate tls_key behind_proxy"
 _BUCKET: Final = "endpoint region access_key_id secret_access_key ca_file allow_http"
 _MAIL: Final = "email email_from smtp_server smtp_tls smtp_ca_file smtp_user smtp_password oauth"
-# By table: the keys that are used unseen. folder.py replaces [keys], [[store]], and the dsn and password of [system].
+# By table: the keys that are used unseen. rebuilt_folder.py replaces [keys], [[store]], and the dsn and password of
+# [system].
 HARMLESS: Final = {
     "system": "name dsn password site durability max_lag max_wait log_between_copies after_switch as_of accept",
     "files": "name path exclude follow database wait scan standby on_failover owners",

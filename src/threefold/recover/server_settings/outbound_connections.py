@@ -23,10 +23,10 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
-from threefold.recover.conf_files import overrides
-from threefold.recover.conf_files.settings_files import effective
-from threefold.recover.folder.writing import write_durably
+from threefold.recover import conf_overrides
+from threefold.recover.folder.durable_writes import write_durably
 from threefold.recover.point.protected_server import ProtectedServer
+from threefold.recover.postgresql_conf import effective
 from threefold.recover.server_settings.configure import AUTO_CONF
 from threefold.recover.server_settings.original_server import Decision, decide, decide_again
 
@@ -304,10 +304,10 @@ class OutboundConnections:
 
     def _allow_workers(self, auto_conf: Path) -> None:
         """Give max_logical_replication_workers the old server's value again, once the subscriptions are disabled."""
-        text = overrides.without(auto_conf.read_text(errors="surrogateescape"), WORKERS_OFF)
+        text = conf_overrides.without(auto_conf.read_text(errors="surrogateescape"), WORKERS_OFF)
         write_durably(auto_conf, text)
         if (own := self._before.get(_WORKERS)) and own != effective(auto_conf.parent).get(_WORKERS):
-            write_durably(auto_conf, overrides.appended(text, {_WORKERS: own}))
+            write_durably(auto_conf, conf_overrides.appended(text, {_WORKERS: own}))
 
     def _workers_stay_off(self) -> None:
         """Tell the user that all subscriptions stay off because the copy has no workers, and how to change that."""

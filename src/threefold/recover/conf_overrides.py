@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.postgres.server.unlogged_sequences import REPAIR_COMMAND
-from threefold.recover.conf_files.settings_files import conf_lines, parse
+from threefold.recover.postgresql_conf import conf_lines, parse
 
 SEVERED: Final = {
     "synchronous_standby_names": "",

@@ -39,20 +39,27 @@ from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal.layout import PAGE_BYTES, Record
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import History, parse_history
-from threefold.recover.conf_files.settings_files import effective
-from threefold.recover.eject.file_sets import FILES, ExportedSet, export_sets
-from threefold.recover.eject.readme import SCRIPT, SETTINGS, EjectedData, readme, sibling_folder, sort_script
+from threefold.recover.eject.export_instructions import (
+    SCRIPT,
+    SETTINGS,
+    EjectedData,
+    readme,
+    sibling_folder,
+    sort_script,
+)
+from threefold.recover.eject.exported_sets import FILES, ExportedSet, export_sets
 from threefold.recover.files.files_moment import moment_of, newest_moment
 from threefold.recover.folder.destination import Destination
+from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.recover.folder.marker import Marker, remove_marker
-from threefold.recover.folder.writing import disk_errors, write_durably
 from threefold.recover.machine.needs import machine_needs
 from threefold.recover.machine.sort_history import later_machines
-from threefold.recover.plan.log import LogExtent, LogOpener, OpenLog, ended_at, open_quorum_log
+from threefold.recover.plan.recovery_log import LogExtent, LogOpener, OpenLog, ended_at, open_quorum_log
 from threefold.recover.plan.replay_plan import choose, segment_begin
 from threefold.recover.plan.targets import Immediate, Latest
-from threefold.recover.point.log_end import last_moment
 from threefold.recover.point.stored_histories import StoredHistories
+from threefold.recover.point.target_in_log import last_moment
+from threefold.recover.postgresql_conf import effective
 from threefold.recover.replay.completion import limits_of
 from threefold.recover.server_settings import local_settings
 from threefold.recover.server_settings.configure import write_files

@@ -33,7 +33,7 @@ from threefold.recover.before.find_systems import (
     systems_elsewhere,
 )
 from threefold.recover.sheet.recovery_sheet import facts_of_snapshot
-from threefold.recover.sheet.server import ServerFacts
+from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.home import REPLICATION_USER
 from threefold.settings.no_credentials import variables_of
 from threefold.settings.sections.toml_tables import Tables

@@ -24,17 +24,23 @@ from operator import getitem
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.host.init.after_attack import replace_key_command
+from threefold.host.init.after_attack_steps import replace_key_command
 from threefold.host.init.create import STORES, building, write_secret
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.folder import HEAD, KEYS, create_stores, store_tables
-from threefold.host.init.for_database.stores import DiskStoreChoice, RemoteStoreChoice, placed, store_of, stores_of
+from threefold.host.init.for_database.new_folder import HEAD, KEYS, create_stores, store_tables
+from threefold.host.init.for_database.store_choice import (
+    DiskStoreChoice,
+    RemoteStoreChoice,
+    placed,
+    store_of,
+    stores_of,
+)
 from threefold.host.init.from_stores import successor
-from threefold.host.init.from_stores.missing_secrets import is_asked_for
-from threefold.host.init.from_stores.review import leaves_of, review
+from threefold.host.init.from_stores.settings_review import leaves_of, review
+from threefold.host.init.from_stores.waiting_settings import is_asked_for
 from threefold.host.init.key_reach import is_accepted, public_key_of
 from threefold.host.init.settings_change import change_settings
-from threefold.host.init.unattended import URL_KEYS
+from threefold.host.init.unattended_choices import URL_KEYS
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.words import together

@@ -26,7 +26,7 @@ from threefold.protect.files.restoring.sweep import Entry, Excluded, Surplus, en
 from threefold.protect.files.sources.holes import FileNamer, chunks_of
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import MARKER
-from threefold.recover.snapshot.comparison import Matches
+from threefold.recover.snapshot.chunk_comparison import Matches
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.version import Kind, Version

@@ -25,7 +25,7 @@ from threefold.kernel.parsing.time_text import iso
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.succession import Chain, replacements
 from threefold.protect.reports.lost_commits import marked
-from threefold.recover.plan.log import LogExtent
+from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.plan.targets import Latest, Position, Target, Time
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.parts import PART_MAX, timeline_of

@@ -1,6 +1,6 @@
 """Predicts the delay and the price of the chosen stores, and finds a better choice if either is high.
 
-It sends no request: trial.py measures, and features/cost/forecast.py has the prices' rules.
+It sends no request: store_trial.py measures, and features/cost/forecast.py has the prices' rules.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from threefold.features.cost.model import kept_days_of
 from threefold.features.cost.price_table import prices_of, providers_of
 from threefold.features.cost.prices import OWN, Prices
 from threefold.health.requirements.activity import DAY_S
-from threefold.host.init.for_database.trial import Trial
+from threefold.host.init.for_database.store_trial import Trial
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import milliseconds, together
 from threefold.settings.sections.sections import Settings

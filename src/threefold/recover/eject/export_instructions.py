@@ -26,9 +26,9 @@ from threefold.postgres.server.accepted_settings import setting_line
 from threefold.postgres.server.single_user import SESSION
 from threefold.postgres.server.unlogged_sequences import REPAIR_COMMAND
 from threefold.postgres.wal.record_search import WholeRecord
-from threefold.recover.conf_files.settings_files import conf_lines
-from threefold.recover.eject.file_sets import DELETED_FILES, FILES, ExportedSet
+from threefold.recover.eject.exported_sets import DELETED_FILES, FILES, ExportedSet
 from threefold.recover.machine.needs import MachineNeed
+from threefold.recover.postgresql_conf import conf_lines
 from threefold.recover.wal.uncommitted import first_records, statement
 from threefold.recover.wal.wal_scan import between, created_tablespaces
 from threefold.storage.vault.manifest import Summary

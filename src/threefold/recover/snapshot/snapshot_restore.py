@@ -20,9 +20,9 @@ from pathlib import Path
 
 from threefold.kernel.output.progress import Progress
 from threefold.recover.folder.destination import Destination
+from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import MARKER
-from threefold.recover.folder.writing import disk_errors
-from threefold.recover.snapshot.comparison import Matches, chunks_of, compare
+from threefold.recover.snapshot.chunk_comparison import Matches, chunks_of, compare
 from threefold.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files, write_patches
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer
