@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.record_types import RECORD_TYPES
+from threefold_crm.pages.admin.people import router
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import require_administrator
 from threefold_crm.records import related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import CurrentContext
-
-router = APIRouter(include_in_schema=False)
 
 
 @router.get("/admin/teams")

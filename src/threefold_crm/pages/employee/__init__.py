@@ -10,7 +10,6 @@ from threefold_crm.pages.employee import (
     calls,
     duplicates,
     editing,
-    files,
     history,
     importing,
     incoming_mail,
@@ -24,8 +23,6 @@ from threefold_crm.pages.employee import (
     record,
     recycle,
     saved_replies,
-    tags_and_tasks,
-    views,
 )
 
 router = APIRouter(include_in_schema=False)
@@ -43,12 +40,9 @@ for part in (
     saved_replies,
     importing,
     duplicates,
-    views,
     lists,
     editing,
     answering,
-    tags_and_tasks,
-    files,
     notes,
     history,
     record,

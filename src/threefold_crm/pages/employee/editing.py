@@ -10,14 +10,15 @@ from collections.abc import Mapping
 from typing import Any
 from uuid import UUID
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 
 from threefold.kernel.output.words import sentence
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 from threefold_crm.pages import record_forms, typing_context
-from threefold_crm.pages.employee import delete_question, readings
+from threefold_crm.pages.employee import delete_question
+from threefold_crm.pages.employee.readings import router
 from threefold_crm.pages.employee.record import record_response
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import (
@@ -34,9 +35,6 @@ from threefold_crm.records import related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold_crm.services import services_of
-
-router = APIRouter(include_in_schema=False)
-router.include_router(readings.router)
 
 
 @router.get("/records/{kind}/new")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 
 from threefold.kernel.output.words import sentence
 from threefold_crm.model import permissions
@@ -10,12 +10,11 @@ from threefold_crm.model.errors import Invalid
 from threefold_crm.pages import forms
 from threefold_crm.pages.employee.answering import run_change
 from threefold_crm.pages.employee.record import record_response
+from threefold_crm.pages.employee.tags_and_tasks import router
 from threefold_crm.pages.rendering import redirect_reply, to_response
 from threefold_crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold_crm.records import attachments
 from threefold_crm.request_context import CurrentContext, Reply, Row, Tx
-
-router = APIRouter(include_in_schema=False)
 
 
 @router.post("/records/{kind}/{record}/files")

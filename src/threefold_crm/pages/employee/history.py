@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 from uuid import UUID
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.parsing.time_text import read_moment
@@ -24,6 +24,7 @@ from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import CASES, LINKABLE, Field, FieldType, RecordType
 from threefold_crm.pages.employee import bulk_changes
+from threefold_crm.pages.employee.bulk_changes import router
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields, version_of, with_message
 from threefold_crm.pages.visibility import author_without_name, readable
@@ -31,8 +32,6 @@ from threefold_crm.records import related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 
-router = APIRouter(include_in_schema=False)
-router.include_router(bulk_changes.router)
 _HISTORY_PAGE: Final = 15
 # The customer sets the rating, and each user decides what to watch. `record_kind` is restored with `record_id`.
 _NOT_RESTORABLE: Final = ("satisfaction", "watchers", "record_kind")

@@ -7,7 +7,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 from uuid import UUID
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import plural, sentence
@@ -18,6 +18,7 @@ from threefold_crm.notifications import unread
 from threefold_crm.pages import listing, record_forms
 from threefold_crm.pages.employee import delete_question
 from threefold_crm.pages.employee.tags_and_tasks import get_or_create_tag
+from threefold_crm.pages.employee.views import router
 from threefold_crm.pages.rendering import render, to_response
 from threefold_crm.pages.staff import (
     choices,
@@ -34,7 +35,6 @@ from threefold_crm.records import batches, callers, related, views
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 
-router = APIRouter(include_in_schema=False)
 _MAX_REASONS: Final = 10
 
 

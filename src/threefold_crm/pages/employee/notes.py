@@ -5,20 +5,20 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 
 from threefold_crm.model import permissions
 from threefold_crm.model.list_query import Filter, ListQuery
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import events
 from threefold_crm.pages import record_forms
+from threefold_crm.pages.employee.files import router  # type: ignore[attr-defined]
 from threefold_crm.pages.rendering import render, to_response
 from threefold_crm.pages.staff import form_of, id_of, require_staff, text_fields
 from threefold_crm.records import merge, related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import CurrentContext, Reply, Tx
 
-router = APIRouter(include_in_schema=False)
 _NOTES: Final = RECORD_TYPES["notes"]
 _SHOWN: Final = 20
 

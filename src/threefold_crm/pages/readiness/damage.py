@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Final
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.words import sentence
@@ -13,7 +13,7 @@ from threefold_crm.model.errors import Conflict, Invalid, InvalidValue
 from threefold_crm.pages.forms import id_in_path
 from threefold_crm.pages.query_parameters import Flag, one_of
 from threefold_crm.pages.readiness import damage_forms, damage_tables, damage_typed
-from threefold_crm.pages.readiness.damage_forms import INCIDENT, PLAN, USUAL_OUTAGE_S, Subject
+from threefold_crm.pages.readiness.damage_forms import INCIDENT, PLAN, USUAL_OUTAGE_S, Subject, router
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.readiness.damage import amounts, estimates, model, summary
 from threefold_crm.readiness.damage.estimates import Damage
@@ -21,8 +21,6 @@ from threefold_crm.readiness.incidents import timeline
 from threefold_crm.readiness.outreach import scope
 from threefold_crm.request_context import Connection, CurrentContext, Reply, Tx
 
-router = APIRouter(include_in_schema=False)
-router.include_router(damage_forms.router)
 _ROWS: Final = 10  # customers, and products, until the reader asks for more
 _NO_DATA: Final = ("there is no estimate", "enter assumptions or costs, or add deals and issues to the CRM")
 

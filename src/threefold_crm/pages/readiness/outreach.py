@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
-from fastapi import APIRouter, Request, Response
+from fastapi import Request, Response
 from fastapi.responses import RedirectResponse, StreamingResponse
 
 from threefold.kernel.errors import NotFound
@@ -15,7 +15,7 @@ from threefold_crm.model import permissions
 from threefold_crm.model.errors import Invalid
 from threefold_crm.pages import forms
 from threefold_crm.pages.readiness import outreach_compose, outreach_forms
-from threefold_crm.pages.readiness.outreach_compose import number_of
+from threefold_crm.pages.readiness.outreach_compose import number_of, router
 from threefold_crm.pages.rendering import render, to_response
 from threefold_crm.pages.staff import form_of, id_of, require_staff, text_fields, with_message
 from threefold_crm.readiness.incidents import incidents
@@ -25,9 +25,6 @@ from threefold_crm.readiness.outreach import scope as scopes
 from threefold_crm.readiness.outreach.audience import Audience
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.request_context import Connection, CurrentContext, Reply, Row, Tx
-
-router = APIRouter(include_in_schema=False)
-router.include_router(outreach_compose.router)
 
 _TAB: Final = "/incidents/{incident}/outreach"
 _COLUMNS: Final = (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Annotated, Final
 
-from fastapi import APIRouter, Query, Request, Response
+from fastapi import Query, Request, Response
 
 from threefold.ui.printing.document import Document
 from threefold.ui.printing.protection_words import with_measured
@@ -14,21 +14,24 @@ from threefold_crm.model.record_types import Field
 from threefold_crm.model.validation import parse_text
 from threefold_crm.pages import forms
 from threefold_crm.pages.clocks import database_now
-from threefold_crm.pages.readiness import plan_parts, plan_scripts
+from threefold_crm.pages.readiness import plan_parts
+from threefold_crm.pages.readiness.plan_scripts import router
 from threefold_crm.pages.readiness.plan_tabs import change, history_tab, render_tab
 from threefold_crm.pages.staff import require_administrator, require_staff, with_message
 from threefold_crm.readiness.plan import entries, reading, versions
 from threefold_crm.readiness.plan.findings import findings_of
+from threefold_crm.readiness.plan.parts import PARTS
 from threefold_crm.readiness.plan.printed import document_of
 from threefold_crm.request_context import CurrentContext, RequestContext
 from threefold_crm.services import edge_services_of, is_desk
 
-router = APIRouter(include_in_schema=False)
-router.include_router(plan_scripts.router)
-router.include_router(plan_parts.router)
 _NOTE: Final = Field("note", default="", maximum=300)
 _MAX_VERSIONS_SHOWN: Final = 20
 _MAX_NUMBER: Final = 1_000_000
+
+# After the routes of one script, whose paths also begin with /plan/scripts.
+for _name in PARTS:
+    router.include_router(plan_parts.part_router, prefix=f"/plan/{_name}")
 
 
 @router.get("/plan")

@@ -19,7 +19,7 @@ from threefold_crm.readiness.plan import entries, parts, reading, starter, table
 from threefold_crm.readiness.plan.parts import BOARD, PARTS, SCRIPTS, STEPS, Part
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 
-_of_part = APIRouter()
+part_router = APIRouter()
 _PRESET: Final = ("scenario", "channel")  # a link to the form of a new entry can choose these
 
 
@@ -30,7 +30,7 @@ async def _part_of(request: Request) -> Part:
 APart = Annotated[Part, Depends(_part_of)]
 
 
-@_of_part.get("")
+@part_router.get("")
 async def listing(request: Request, ctx: CurrentContext, part: APart) -> Response:
     require_staff(ctx.actor)
     return await list_tab(request, ctx, part.name)
@@ -42,14 +42,14 @@ async def list_tab(request: Request, ctx: RequestContext, name: str) -> Response
     return render_tab(request, f"plan_{name}.html", {"plan": plan, "drafts_token": versions.drafts_token(plan)})
 
 
-@_of_part.get("/new")
+@part_router.get("/new")
 async def new_form(request: Request, ctx: CurrentContext, part: APart) -> Response:
     require_administrator(ctx.actor)
     texts = {field.name: parts.text_of(field, field.default) for field in part.fields}
     return await _form(request, ctx, part, texts | {name: request.query_params.get(name, "") for name in _PRESET})
 
 
-@_of_part.get("/{entry}/edit")
+@part_router.get("/{entry}/edit")
 async def edit_form(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
     async with ctx.read() as connection:
@@ -82,12 +82,12 @@ async def _form(
     return render_tab(request, "plan_form.html", context, status=422 if errors else 200)
 
 
-@_of_part.post("")
+@part_router.post("")
 async def add(request: Request, ctx: CurrentContext, part: APart) -> Response:
     return await _save(request, ctx, part, "")
 
 
-@_of_part.post("/{entry}")
+@part_router.post("/{entry}")
 async def edit(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     return await _save(request, ctx, part, entry)
 
@@ -118,7 +118,7 @@ def _next_page(part: Part, row: Row, *, another: bool) -> str:
     return f"/plan/{part.name}" + (f"#{row['scenario']}" if part is STEPS else "")
 
 
-@_of_part.post("/{entry}/remove")
+@part_router.post("/{entry}/remove")
 async def remove(ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
 
@@ -129,14 +129,14 @@ async def remove(ctx: CurrentContext, part: APart, entry: str) -> Response:
     return to_response(await ctx.write(work))
 
 
-@_of_part.post("/{entry}/restore")
+@part_router.post("/{entry}/restore")
 async def restore(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
     await change(ctx, lambda tx: entries.restore(tx, part, id_of(entry)))
     return with_message(await history_tab(request, ctx), f"The {part.one} is restored.")
 
 
-@_of_part.post("/{entry}/move")
+@part_router.post("/{entry}/move")
 async def move(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
     if not part.ordered:
@@ -144,8 +144,3 @@ async def move(request: Request, ctx: CurrentContext, part: APart, entry: str) -
     up = (await forms.fields(request)).get("direction") == "up"
     await change(ctx, lambda tx: entries.move(tx, part, id_of(entry), up=up))
     return await list_tab(request, ctx, part.name)
-
-
-router = APIRouter(include_in_schema=False)
-for _name in PARTS:
-    router.include_router(_of_part, prefix=f"/plan/{_name}")
