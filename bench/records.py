@@ -24,7 +24,7 @@ from bench import child
 from bench.machine import machine
 from bench.records_log import measure_log_reading
 from bench.rig import Rig
-from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.features.undo.records_results import Author, RestoreRequest, UndoRequest
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.process import Server

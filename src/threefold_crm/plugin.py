@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from threefold.features.drill.sandbox import Sandbox
     from threefold.features.drill.setup import CrmPart
     from threefold.features.plan.crm_source import CrmSource
-    from threefold.features.undo.rules import ApplicationRules
-    from threefold.features.undo.session import Session
+    from threefold.features.undo.application_rules import ApplicationRules
+    from threefold.features.undo.undo_session import Session
     from threefold.protect.applications.known_applications import Preset
     from threefold.settings.components import Components
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.sites.drill_reports import drill_result
 from threefold.cli.drill.run import _steps, _summary
 from threefold.cli.shared.output import Output
-from threefold.features.drill.result import Check, Deviation, Step
+from threefold.features.drill.drill_result import Check, Deviation, Step
 
 
 def test_deviations_are_named_and_a_role_is_not_the_application(capsys: pytest.CaptureFixture[str]) -> None:

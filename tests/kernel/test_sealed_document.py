@@ -12,7 +12,7 @@ import pytest
 from threefold.features.failover import agent_beacon
 from threefold.features.failover.detection import monitor_report
 from threefold.features.failover.detection.monitor_report import MonitorReport, PostgresObservation, ProbeResult
-from threefold.features.failover.switching import steps
+from threefold.features.failover.switching import switch_steps
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
@@ -42,7 +42,9 @@ DOCUMENTS: dict[str, Any] = {
     ),
     "beacons/traffic-protect": request_counts.TrafficRecord(AT, AT, 4, COUNTS, earlier_build=AT),
     "beacons/scrub": scrub_record.ScrubRecord("run", 2, AT, AT, finished=True, objects={"S1": 3}),
-    "switches/00000001/00": steps.Step(steps.StepKind.ORDERED, "host", AT, 0.5, {"to": "cloud", "source": "office"}),
+    "switches/00000001/00": switch_steps.Step(
+        switch_steps.StepKind.ORDERED, "host", AT, 0.5, {"to": "cloud", "source": "office"}
+    ),
     "degraded/00000002/0000000000000010": degraded.Declaration(2, 1, Lsn(16), AT, "host", 3),
     "members/00000001": Membership(1, ("S1", "S2"), "S3", "S4"),
     "timelines/00000002": b"1\t0/3000000\tno recovery target specified\n",
@@ -56,7 +58,7 @@ ENCODE: dict[str, Callable[[Any], bytes]] = {
     "beacons/sentinel-third": lambda report: monitor_report.encode(report, KEYRING, NONCE),
     "beacons/traffic-protect": lambda record: request_counts.encode(record, "protect", KEYRING, NONCE),
     "beacons/scrub": lambda record: scrub_record.encode(record, KEYRING, NONCE),
-    "switches/00000001/00": lambda step: steps.encode(step, "switches/00000001/00", KEYRING, NONCE),
+    "switches/00000001/00": lambda step: switch_steps.encode(step, "switches/00000001/00", KEYRING, NONCE),
     "degraded/00000002/0000000000000010": lambda declaration: degraded.encode(declaration, KEYRING, NONCE),
     "members/00000001": lambda membership: announcements.encode_announcement(membership, KEYRING),
     "timelines/00000002": lambda history: timelines.seal_history(KEYRING, 2, history),
@@ -68,7 +70,7 @@ DECODE: dict[str, Callable[[bytes], Any]] = {
     "beacons/sentinel-third": lambda body: monitor_report.decode(body, "beacons/sentinel-third", KEYRING),
     "beacons/traffic-protect": lambda body: request_counts.decode(body, "protect", KEYRING),
     "beacons/scrub": lambda body: scrub_record.decode(body, KEYRING),
-    "switches/00000001/00": lambda body: steps.decode(body, "switches/00000001/00", KEYRING),
+    "switches/00000001/00": lambda body: switch_steps.decode(body, "switches/00000001/00", KEYRING),
     "degraded/00000002/0000000000000010": lambda body: degraded.decode(
         body, "degraded/00000002/0000000000000010", KEYRING
     ),

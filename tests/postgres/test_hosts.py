@@ -10,7 +10,7 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.postgres.pair import pair
 from tests.support.postgres.suspended import suspended
 from tests.support.waiting import HANG_S, until
-from threefold.features.undo.session import LiveDatabase
+from threefold.features.undo.undo_session import LiveDatabase
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.postgres import hosts
 from threefold.postgres.host_choice import Host, HostState, Role, SeveralWritable, choose, choose_sole, conflict

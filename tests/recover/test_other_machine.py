@@ -18,8 +18,8 @@ from tests.support.postgres.other_locale import MISSING, create_desk, missed_log
 from tests.support.sites import recovery
 from tests.support.sites.recovery import CLOCK, KEYRING, RecordedProgress, read_file_log, snapshot, three_stores
 from tests.support.waiting import until
-from threefold.features.standby.copy import CopyDeps
-from threefold.features.standby.replica import make_replica
+from threefold.features.standby.patroni_replica import make_replica
+from threefold.features.standby.standby_restore import CopyDeps
 from threefold.health.requirements.queries import query_primary
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import find_binaries

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.sites.protect_process import site
 from tests.support.sites.upgrading import Build, earlier_build
-from threefold.features.standby.settings import FolderAction, choose_action
+from threefold.features.standby.standby_rules import FolderAction, choose_action
 from threefold.features.standby.warm_standby import inspect_folder
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn

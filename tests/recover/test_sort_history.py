@@ -11,7 +11,7 @@ from tests.support.postgres.other_locale import create_desk, missed_logins, move
 from tests.support.sites.protect_process import site
 from tests.support.sites.recovery import CLOCK, KEYRING, three_stores
 from threefold.features.standby.machine_fit import MachineFit, first_needs
-from threefold.features.undo.past.copy import SortOrderGuard
+from threefold.features.undo.past.past_copy import SortOrderGuard
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal.timeline import parse_history

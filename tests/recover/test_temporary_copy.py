@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 from threefold.features.drill.workspace import Workspace
-from threefold.features.undo.past.folder import remove_abandoned
+from threefold.features.undo.past.past_folders import remove_abandoned
 
 
 def test_an_abandoned_past_copy_is_removed_with_its_server_and_links_are_not_followed(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from threefold.features.failover.switching.steps import Switches
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.health.status.system_status import ProtectionStatus, Sites

@@ -15,7 +15,7 @@ from tests.support.processes import until
 from tests.support.undo.server import commit
 from tests.system.browser.conftest import FLAGS, chromium
 
-from threefold.features.console.links import Links, Role, last_url
+from threefold.features.console.access_links import Links, Role, last_url
 from threefold.host.up.processes import accepts_connections
 from threefold.settings.home import Home
 

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 from itertools import combinations
 from pathlib import Path
 
-from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.features.failover.switching.stale_switch import StaleSwitchMonitor
-from threefold.features.failover.switching.steps import StepKind
+from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener

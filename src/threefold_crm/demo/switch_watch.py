@@ -8,7 +8,7 @@ from typing import Final
 
 import psycopg
 
-from threefold.features.failover.switching.steps import StepKind, Switch
+from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.host.up.stack import PRIMARY
 from threefold.kernel.errors import Unavailable
 from threefold_crm.demo.customers import FILED, TAKEN

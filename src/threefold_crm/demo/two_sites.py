@@ -17,7 +17,7 @@ from typing import Any, Final
 import psycopg
 
 from threefold.features.failover.agent_beacon import AgentStatus, read_agent
-from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.host.init.create import BUCKET
 from threefold.host.up.processes import Child, start
 from threefold.host.up.stack import PRIMARY, Stack

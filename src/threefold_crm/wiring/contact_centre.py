@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from threefold.features.drill.result import Check
+from threefold.features.drill.drill_result import Check
 
 
 def contact_centre_checks(

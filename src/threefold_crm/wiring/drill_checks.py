@@ -20,8 +20,8 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.features.drill.commands import Command, private_home, running
-from threefold.features.drill.copy import Copy, Login, rows_of
-from threefold.features.drill.result import Check
+from threefold.features.drill.drill_copy import Copy, Login, rows_of
+from threefold.features.drill.drill_result import Check
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.setup import PlanExport
 from threefold.kernel.errors import ThreefoldError, Unavailable

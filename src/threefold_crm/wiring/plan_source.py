@@ -12,7 +12,7 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.plan.copies import Json, Position
+from threefold.features.plan.plan_copies import Json, Position
 from threefold.features.plan.stored_plan import Reading
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable

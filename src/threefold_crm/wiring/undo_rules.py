@@ -11,10 +11,10 @@ import json
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from threefold.features.undo.results import Author
-from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import Session
+from threefold.features.undo.application_rules import ApplicationRules
+from threefold.features.undo.records_results import Author
 from threefold.features.undo.tables import Catalog, ForeignKey, Table
+from threefold.features.undo.undo_session import Session
 from threefold.kernel.errors import Refused
 from threefold.settings.components import Components
 from threefold_crm.erasing import other_records

@@ -15,11 +15,11 @@ from rich.table import Table
 
 from tests.support.storage.changing_database import DAY, changing_database
 from threefold.cli.cost.run import _report_lines
+from threefold.features.cost.cost_report import CostReport, facts, report_of
 from threefold.features.cost.measurements import Flow, Growth, Measurements
 from threefold.features.cost.measuring import _stored, priced_stores
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.prices import parse_prices
-from threefold.features.cost.report import CostReport, facts, report_of
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import load
 

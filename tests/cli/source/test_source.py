@@ -13,9 +13,9 @@ from tests.support.waiting import until
 from threefold.cli.source import run as source
 from threefold.cli.source import run as source_view
 from threefold.features.managed_database.assessment import CopyCondition
-from threefold.features.managed_database.follower import CopyPromoted
-from threefold.features.managed_database.observation import CopyFacts
-from threefold.features.managed_database.session import refuse_shared
+from threefold.features.managed_database.copy_facts import CopyFacts
+from threefold.features.managed_database.source_follower import CopyPromoted
+from threefold.features.managed_database.source_session import refuse_shared
 from threefold.health.monitor.endpoint import TARGETS_VARIABLE
 from threefold.kernel.errors import Fenced, Refused
 from threefold.kernel.output.finding import Finding, Severity

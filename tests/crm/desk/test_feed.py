@@ -12,7 +12,7 @@ import pytest
 from tests.support.crm.desk import SITE, Desk
 from tests.support.crm.outreach import loops, outreach_desk
 from tests.support.crm.smtp_server import smtp_server
-from threefold.features.desk.reading import choose_queries, read_feed
+from threefold.features.desk.feed_queries import choose_queries, read_feed
 from threefold.kernel.errors import BadInput
 from threefold.kernel.protocols.desk_protocol import FeedResult
 from threefold_crm.datalog import verification

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.waiting import delay
-from threefold.features.failover.switching.steps import Switches
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.health.status.system_status import ProtectionStatus, Sites

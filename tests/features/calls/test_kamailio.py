@@ -13,9 +13,9 @@ import pytest
 from tests.support.processes import until
 from tests.support.sites.calls import Host, kamailio, needs_kamailio, settings_with
 from tests.support.storage.stored_data import CLOCK
+from threefold.features.calls.call_switch import CallLog
 from threefold.features.calls.calls_wiring import connector_of
 from threefold.features.calls.kamailio import Kamailio
-from threefold.features.calls.switch import CallLog
 from threefold.features.calls.switch_record import CallRecord
 from threefold_crm.demo.sip import Call
 from threefold_crm.demo.telephone import KamailioSystem

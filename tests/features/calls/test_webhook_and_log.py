@@ -20,7 +20,7 @@ from tests.support.storage.stored_data import CLOCK
 from tests.support.waiting import delay, outlast, until
 from threefold.cli.shared.common import settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
-from threefold.features.calls import switch
+from threefold.features.calls import call_switch
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold_crm.demo.telephone import telephone_system
 
@@ -132,8 +132,8 @@ async def test_the_order_of_the_log_does_not_depend_on_clocks(tmp_path: Path, mo
 async def test_calls_move_without_the_stores_and_the_record_is_stored_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: str
 ) -> None:
-    monkeypatch.setattr(switch, "_LOG_BEFORE_S", 0.2)
-    monkeypatch.setattr(switch, "_LOG_AFTER_S", 0.2)
+    monkeypatch.setattr(call_switch, "_LOG_BEFORE_S", 0.2)
+    monkeypatch.setattr(call_switch, "_LOG_AFTER_S", 0.2)
     async with webhook(tmp_path) as (host, receiver):
         host.stores_are(**{trouble: True})
         record = await host.switch("second", "1")

@@ -6,8 +6,8 @@ import asyncio
 from pathlib import Path
 
 from tests.support.sites.drill_reports import Machine, drill_result, storage_servers
-from threefold.features.console.pages.drills import bars_of
-from threefold.features.drill.reports.verification import verify_everywhere
+from threefold.features.console.pages.drills_page import bars_of
+from threefold.features.drill.reports.report_verification import verify_everywhere
 
 
 def test_reports_of_another_host_are_verified_and_drawn(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.features.console.pages.points import BARS, Axis
+from threefold.features.console.pages.points_page import BARS, Axis
 from threefold.features.console.planned_recovery import read_target, target_text
 from threefold.kernel.errors import BadInput
 from threefold.recover.before.log_activity import Written

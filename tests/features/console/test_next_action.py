@@ -31,8 +31,8 @@ from threefold.features.console.next_action import (
     Offers,
     offers_for,
 )
-from threefold.features.drill.reports.schedule import History
-from threefold.features.failover.switching.steps import Switches
+from threefold.features.drill.reports.drill_schedule import History
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.protection import LeaderSeen
 from threefold.health.status.drills import DrillStatus
 from threefold.health.status.several_systems import unknown_status

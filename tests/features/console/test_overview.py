@@ -22,11 +22,11 @@ from tests.features.console.states import (
 )
 from tests.support.statuses import NOW, status_of
 from threefold.features import console
-from threefold.features.console.pages import overview, overview_facts, systems
-from threefold.features.console.pages.overview import charts_of
+from threefold.features.console.console_visit import TEMPLATES
+from threefold.features.console.pages import overview_facts, overview_page, systems_page
 from threefold.features.console.pages.overview_flow import picture_of
-from threefold.features.console.systems import CURRENT_S
-from threefold.features.console.visit import TEMPLATES
+from threefold.features.console.pages.overview_page import charts_of
+from threefold.features.console.shown_systems import CURRENT_S
 from threefold.features.undo.alerts.beacon import Alert, WatchState
 from threefold.health.rules.files_condition import WantedSet, assess_files
 from threefold.health.rules.protection import Commits, LeaderSeen
@@ -51,8 +51,8 @@ def _overview(
     status: ProtectionStatus, watcher: Watcher | None = None, *, operator: bool = True, done: tuple = ()
 ) -> str:
     setup = tuple(SetupItem("", "A goal", each, "A fact.", "threefold something", "a.md") for each in done)
-    given = overview.FromSettings(("north", "south"), True, setup)
-    context = overview.context_of(status, given, None, watcher)
+    given = overview_page.FromSettings(("north", "south"), True, setup)
+    context = overview_page.context_of(status, given, None, watcher)
     return _html("overview_live.html", context, operator=operator)
 
 
@@ -90,7 +90,7 @@ def test_files_stop_at_an_agent_that_is_not_connected() -> None:
 
 
 def test_commands_are_spelled_for_the_shell_of_the_visitor() -> None:
-    context = overview.context_of(judged(seen=ENDED), overview.FromSettings((), True, ()), None, None)
+    context = overview_page.context_of(judged(seen=ENDED), overview_page.FromSettings((), True, ()), None, None)
     html = _html("overview_live.html", {**context, "shell": Shell(sudo="sudo ", settings="--system crm")})
     assert ">sudo threefold guard --now --system crm</code>" in html
     assert ">sudo threefold protect --system crm</code>" in html
@@ -151,8 +151,8 @@ def test_messages_and_table_names_stay_text_and_a_viewer_gets_no_action() -> Non
 
 def test_the_worst_system_is_first_and_an_unmeasured_one_claims_nothing() -> None:
     statuses = {"a": status_of(), "b": status_of(silent=("S3",)), "d": GOING_ON, "e": NOBODY_SAVES}
-    rows = [systems.row_of(replace(each, system=name), overview_facts.UNKNOWN) for name, each in statuses.items()]
-    html = _html("systems_live.html", systems.context_of([*rows, systems.Row("c")]))
+    rows = [systems_page.row_of(replace(each, system=name), overview_facts.UNKNOWN) for name, each in statuses.items()]
+    html = _html("systems_live.html", systems_page.context_of([*rows, systems_page.Row("c")]))
     shown = [re.findall(r'(?:<bdi>|class="pill[^"]*">)(\w+)', row)[:2] for row in html.split("<tr>")[2:]]
     assert shown == [["e", "Nobody"], ["d", "Unprotected"], ["b", "Degraded"], ["a", "Protected"], ["c", "Measuring"]]
     assert "Nobody can save in e." in html

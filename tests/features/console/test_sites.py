@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 
 from tests.support.failover.samples import AT, agent_status, leader_status, switch_until
-from threefold.features.console.actions.registry import ACTIONS
-from threefold.features.console.actions.switch import works
-from threefold.features.console.jobs.record import OUTPUT, Job
-from threefold.features.console.pages.sites import context_of
-from threefold.features.console.visit import TEMPLATES
+from threefold.features.console.actions.all_actions import ACTIONS
+from threefold.features.console.actions.switch_actions import works
+from threefold.features.console.console_visit import TEMPLATES
+from threefold.features.console.jobs.job_record import OUTPUT, Job
+from threefold.features.console.pages.sites_page import context_of
 from threefold.features.failover.deficiency import Deficiency
 from threefold.features.failover.failover_wiring import lock_data_dir
 from threefold.features.failover.switch_host import why_not_here
-from threefold.features.failover.switching.steps import Switches
 from threefold.features.failover.switching.switch_request import SwitchRequest
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.protection import Assessment, Protection
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.recover.folder.marker import MARKER

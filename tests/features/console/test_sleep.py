@@ -14,10 +14,10 @@ import pytest
 from tests.support.forked import Forked
 from tests.support.waiting import HANG_S, until
 from threefold.cli.console.run import IDLE_S, UNVISITED_S, until_idle
+from threefold.features.console.access_links import LOCK, Links, Role, last_url
+from threefold.features.console.console_state import Console
 from threefold.features.console.jobs.launcher import Jobs
-from threefold.features.console.links import LOCK, Links, Role, last_url
-from threefold.features.console.state import Console
-from threefold.features.console.systems import Systems
+from threefold.features.console.shown_systems import Systems
 from threefold.host.init.create import create_home, random_ports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.file_lock import is_locked

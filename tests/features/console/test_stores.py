@@ -10,11 +10,11 @@ import pytest
 
 from tests.cli.cost.test_report import PRICES, PUTS, reported
 from tests.support.statuses import NOW, status_of
-from threefold.features.console.actions import scrub
+from threefold.features.console.actions import scrub_actions
 from threefold.features.console.actions.action import Preview
-from threefold.features.console.pages.stores import rows_of
+from threefold.features.console.console_visit import TEMPLATES
+from threefold.features.console.pages.stores_page import rows_of
 from threefold.features.console.store_facts import Contents
-from threefold.features.console.visit import TEMPLATES
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.prices import money
 from threefold.health.rules.protection import LeaderSeen
@@ -68,9 +68,9 @@ async def test_previews_estimate_time_and_cost(settings: Settings, monkeypatch: 
     async def contents(_: object) -> Contents:
         return Contents(NOW, stores, {"S3": "timed out"}, ScrubRecord(), 0.0)
 
-    monkeypatch.setattr(scrub, "contents_of", contents)
+    monkeypatch.setattr(scrub_actions, "contents_of", contents)
     visit: Any = SimpleNamespace(system=SimpleNamespace(settings=settings))
-    previews: list[Preview] = [await action.prepare(visit, {"store": "S2"}) for action in scrub.ACTIONS]
+    previews: list[Preview] = [await action.prepare(visit, {"store": "S2"}) for action in scrub_actions.ACTIONS]
     whole, repair = previews
     assert whole.takes.startswith("About 1 h.")
     aws = PRICES.providers["aws-s3"]

@@ -16,8 +16,8 @@ from tests.support.processes import VERB, Process
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Site, site
 from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.waiting import HANG_S, Polls, outlast, until
-from threefold.features.console import systems
-from threefold.features.console.systems import CURRENT_S, System, Systems
+from threefold.features.console import shown_systems
+from threefold.features.console.shown_systems import CURRENT_S, System, Systems
 from threefold.features.failover.agent_beacon import AgentStatus, write_agent
 from threefold.health.status import status_memory
 from threefold.health.status.system_status import ProtectionStatus
@@ -63,7 +63,7 @@ def _through(stack: ExitStack, here: Site) -> tuple[Path, dict[str, FaultProxy]]
 
 
 async def test_requests_are_few_and_a_silent_store_is_not_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(systems, "_MIN_RARE_S", 10 * HANG_S)
+    monkeypatch.setattr(shown_systems, "_MIN_RARE_S", 10 * HANG_S)
     monkeypatch.setattr(status_memory, "_SILENT_FOR_S", 10 * HANG_S)
     async with site() as here:
         await here.protect()
@@ -88,8 +88,8 @@ async def test_requests_are_few_and_a_silent_store_is_not_asked_again(monkeypatc
 
 
 async def test_no_kept_answer_hides_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(systems, "_MIN_RARE_S", 10 * HANG_S)
-    monkeypatch.setattr(systems, "CURRENT_S", 0.05)
+    monkeypatch.setattr(shown_systems, "_MIN_RARE_S", 10 * HANG_S)
+    monkeypatch.setattr(shown_systems, "CURRENT_S", 0.05)
     async with site(settings={"archive_mode": "on"}) as here, _system(here) as system, system.parts() as parts:
         await here.protect()
         await here.primary.set(archive_command="true")
@@ -98,12 +98,12 @@ async def test_no_kept_answer_hides_a_fault(monkeypatch: pytest.MonkeyPatch) -> 
 
         async def reasons_after(change: Awaitable[object]) -> str:
             for _ in range(4):
-                await outlast(systems.CURRENT_S)
+                await outlast(shown_systems.CURRENT_S)
                 await system.status()
             await change
             complete = 0
             async for _ in Polls("two measurements in a row with all answers"):
-                await outlast(systems.CURRENT_S)
+                await outlast(shown_systems.CURRENT_S)
                 status = await system.status()
                 answered = status.commits.problems is not None and all(each.answers for each in status.stores)
                 if (complete := complete + 1 if answered else 0) == 2:
@@ -173,7 +173,7 @@ async def test_an_invalid_file_is_a_row_until_it_is_corrected() -> None:
 
 
 async def test_the_passphrase_is_derived_again_only_for_a_rotated_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(systems, "_MIN_RARE_S", 10 * HANG_S)
+    monkeypatch.setattr(shown_systems, "_MIN_RARE_S", 10 * HANG_S)
     async with site() as here:
         (here.home / "wrapped.key").touch(mode=0o600)
         (here.home / "wrapped.key").write_bytes(wrap(Keyring(MASTER), Passphrase(PASSPHRASE), salt=bytes(16)))

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from threefold.features.cost.forecast import PlannedStore, Workload, forecast
+from threefold.features.cost.bill_forecast import PlannedStore, Workload, forecast
 from threefold.features.cost.measurements import YEAR_S, Flow, Growth, Measurements
 from threefold.features.cost.model import ProtectionPlan, total
 from threefold.features.cost.price_table import shipped_prices

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.ports import free_port
-from threefold.features.desk.client import DeskClient
+from threefold.features.desk.desk_client import DeskClient
 from threefold.features.desk.desk_health import check_desk
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import DeskState

@@ -10,8 +10,8 @@ import pytest
 from tests.support.sites.drill_plan import PLAN
 from threefold.features.drill.application import cause_in
 from threefold.features.drill.criteria import Terms, concluded, missed
-from threefold.features.drill.preparation import doubt_about
-from threefold.features.drill.result import Criteria, DrillResult, Failure, Participant, RecoveryPoint, Scope
+from threefold.features.drill.drill_preparation import doubt_about
+from threefold.features.drill.drill_result import Criteria, DrillResult, Failure, Participant, RecoveryPoint, Scope
 from threefold.features.drill.result_words import summary
 from threefold.kernel.lsn import Lsn
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.waiting import delay
 from threefold.features.drill.application import ApplicationCheck, with_application
-from threefold.features.drill.result import Isolation
+from threefold.features.drill.drill_result import Isolation
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.workspace import turn_on_machine
 from threefold.kernel.clock import SystemClock

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from threefold.features.drill.application import ApplicationCheck, without_credentials
+from threefold.features.drill.drill_result import Check
+from threefold.features.drill.drill_steps import general_limits
 from threefold.features.drill.new_machine import AccessRules, Needs, new_machine_checks
-from threefold.features.drill.result import Check
 from threefold.features.drill.step_log import StepLog
-from threefold.features.drill.steps import general_limits
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.server_settings.access_files import write_access_rules

@@ -39,11 +39,11 @@ from tests.support.sites.drill_site import (
 from tests.support.sites.protect_process import Process, site, until
 from tests.support.waiting import HANG_S, observe
 from threefold.features.drill.disaster import DisasterWatch
+from threefold.features.drill.drill_preparation import LogAtStart, recovery_point
 from threefold.features.drill.drill_wiring import disaster_watch
-from threefold.features.drill.preparation import LogAtStart, recovery_point
 from threefold.features.failover.agent_beacon import AgentStatus, write_agent
+from threefold.features.plan.incident_timeline import Entry
 from threefold.features.plan.stored_plan import StoredEntries
-from threefold.features.plan.timeline import Entry
 from threefold.kernel.lsn import Lsn
 from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.recover.plan.replay_plan import choose

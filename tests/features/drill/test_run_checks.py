@@ -10,11 +10,11 @@ import pytest_asyncio
 
 from tests.support.postgres.cluster import QUICK, binaries, folder
 from threefold.features.drill.application import ApplicationCheck, FileAccess, check_command, check_owner
-from threefold.features.drill.copy import PORT, Copy
-from threefold.features.drill.integrity import check_integrity
-from threefold.features.drill.isolation import described, disable_connections, prove
+from threefold.features.drill.copy_integrity import check_integrity
+from threefold.features.drill.copy_isolation import described, disable_connections, prove
+from threefold.features.drill.drill_copy import PORT, Copy
+from threefold.features.drill.drill_result import TableResult
 from threefold.features.drill.new_machine import AccessRules, inspect_needs
-from threefold.features.drill.result import TableResult
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.workspace import Workspace
 from threefold.kernel.clock import SystemClock

@@ -21,7 +21,7 @@ from tests.support.sites.drill_plan import PLAN
 from tests.support.sites.drill_site import answer, command, configure, drill, psql, start
 from tests.support.sites.protect_process import site, until
 from threefold.features.drill.sandbox import Sandbox
-from threefold.features.plan.copies import Position
+from threefold.features.plan.plan_copies import Position
 from threefold.features.plan.stored_plan import Reading, StoredPlan
 from threefold.settings.sections.sections import load_crm
 from threefold_crm.wiring import server as crm

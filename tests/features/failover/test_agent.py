@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from threefold.features.failover.agent import Agent
+from threefold.features.failover.site_agent import Agent
 from threefold.features.failover.switching.standby_manager import StandbyManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused

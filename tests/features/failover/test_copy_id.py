@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.failover.samples import switch_until
 from threefold.features.failover.switching.copy_id import is_promoted_copy, mark_copy, require_current
-from threefold.features.standby.folder import editing_standby
+from threefold.features.standby.standby_folder import editing_standby
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.recover.folder.marker import MARKER
 

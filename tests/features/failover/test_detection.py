@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.features.failover.detection.detector import AwakeClock
 from threefold.features.failover.detection.last_reply import LastReply
 from threefold.features.failover.detection.monitor_report import (
     LeaderObservation,
@@ -22,6 +21,7 @@ from threefold.features.failover.detection.monitor_report import (
 )
 from threefold.features.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
 from threefold.features.failover.detection.sentinel import changes
+from threefold.features.failover.detection.site_detector import AwakeClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 

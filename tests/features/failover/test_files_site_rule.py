@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from threefold.features.failover.switching.files_site_rule import why_idle
-from threefold.features.failover.switching.steps import Step, StepKind, Switch, Switches
+from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch, Switches
 
 
 def _switch(to: str, host: str | None, *, promoted: bool = True, without_files: bool = False) -> Switch:

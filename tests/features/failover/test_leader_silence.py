@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.failover.samples import leader_status
 from tests.support.storage.memory import MemoryStore
-from threefold.features.failover.switch_request import proven_beacon
+from threefold.features.failover.request_reader import proven_beacon
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable

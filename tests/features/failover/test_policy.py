@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from threefold.features.failover.policy import Action, ClusterSeen, StandbyReadiness, advise
-from threefold.features.failover.switching.steps import Step, StepKind, Switch, Switches
+from threefold.features.failover.failover_policy import Action, ClusterSeen, StandbyReadiness, advise
+from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch, Switches
 
 READY = StandbyReadiness(ready=True)
 FULL = (StepKind.ORDERED, StepKind.FENCED, StepKind.PROMOTING, StepKind.SERVING, StepKind.PROTECTED)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from threefold.features.failover.preflight import FailoverReadiness, check_readiness
+from threefold.features.failover.failover_readiness import FailoverReadiness, check_readiness
 from threefold.kernel.output.finding import Severity
 
 READY = FailoverReadiness(

@@ -20,7 +20,6 @@ from tests.support.postgres.suspended import suspended
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
-from threefold.features.failover.detection.detector import AwakeClock
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId, SiteDiagnoser
@@ -34,6 +33,7 @@ from threefold.features.failover.detection.monitor_report import (
 from threefold.features.failover.detection.monitoring_session import MonitoringSession
 from threefold.features.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.features.failover.detection.postgres_probe import PostgresProbe
+from threefold.features.failover.detection.site_detector import AwakeClock
 from threefold.features.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring

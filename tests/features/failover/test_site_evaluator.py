@@ -4,9 +4,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
-from threefold.features.failover.policy import Action, StandbyReadiness
+from threefold.features.failover.failover_policy import Action, StandbyReadiness
 from threefold.features.failover.site_evaluator import SiteEvaluator
-from threefold.features.failover.switching.steps import Switches
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.standby.machine_fit import OPEN_ANYWAY
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.report import discard_event

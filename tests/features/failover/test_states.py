@@ -17,7 +17,7 @@ from threefold.features.failover.states import (
     next_state,
     state_after,
 )
-from threefold.features.failover.switching.steps import Step, StepKind, Switch, may_follow
+from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch, may_follow
 from threefold.kernel.errors import Refused
 
 

@@ -25,7 +25,7 @@ from threefold.features.failover.switching.step_consensus import (
     read_settled,
     read_switches,
 )
-from threefold.features.failover.switching.steps import (
+from threefold.features.failover.switching.switch_steps import (
     Step,
     StepKind,
     Switch,

@@ -10,7 +10,6 @@ import pytest
 
 from tests.support.failover.samples import leader_status, switch_until
 from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.steps import Active, Step, StepKind, Switch, Switches
 from threefold.features.failover.switching.switch_request import (
     Expected,
     SwitchRequest,
@@ -18,6 +17,7 @@ from threefold.features.failover.switching.switch_request import (
     describe,
     expected_time,
 )
+from threefold.features.failover.switching.switch_steps import Active, Step, StepKind, Switch, Switches
 from threefold.features.failover.switching.switch_words import warnings_before
 from threefold.kernel.errors import Refused
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.postgres.managed import APP_PASSWORD, TIMEOUT_S, ManagedSite, as_application, managed_site
 from tests.support.waiting import delay, next_poll, until
-from threefold.features.managed_database.observation import _COMPLETE_AT
+from threefold.features.managed_database.copy_facts import _COMPLETE_AT
 
 pytestmark = pytest.mark.slow
 _AWAY_S = float(os.environ.get("SOURCE_AWAY_S", "0"))  # 3600 for a real hour

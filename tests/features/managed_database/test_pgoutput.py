@@ -10,8 +10,8 @@ from contextlib import suppress
 import pytest
 
 from tests.support.waiting import processor_budget
-from threefold.features.managed_database.rows.changes import ChangeTarget
 from threefold.features.managed_database.rows.pgoutput import Decoder, RowChange
+from threefold.features.managed_database.rows.slot_changes import ChangeTarget
 from threefold.kernel.errors import Damaged
 
 _OID = struct.pack(">I", 16400)

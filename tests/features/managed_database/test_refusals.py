@@ -8,8 +8,8 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from tests.support.postgres.managed import APP_PASSWORD, TIMEOUT_S, managed_site
 from tests.support.postgres.releases import RELEASES
-from threefold.features.managed_database.rows.changes import ChangeTarget
 from threefold.features.managed_database.rows.pgoutput import RowChange, SentColumn, SentTable
+from threefold.features.managed_database.rows.slot_changes import ChangeTarget
 
 _GENERATED_KEY = """
 CREATE TABLE people (

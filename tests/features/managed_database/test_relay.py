@@ -13,7 +13,7 @@ from tests.support.invariant import check_invariant
 from tests.support.postgres.managed import ORDER, TIMEOUT_S, ManagedSite, managed_site
 from tests.support.waiting import until
 from threefold.features.managed_database.relay import Relay
-from threefold.features.managed_database.session import on_copy
+from threefold.features.managed_database.source_session import on_copy
 from threefold.features.managed_database.source_wiring import source_config
 from threefold.kernel.clock import SystemClock
 from threefold.settings.sections.sections import load

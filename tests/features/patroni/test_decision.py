@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.features.patroni.source import LogView, ReplicaState, first_missing
+from threefold.features.patroni.log_source import LogView, ReplicaState, first_missing
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import parse_history

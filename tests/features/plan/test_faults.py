@@ -13,16 +13,16 @@ import pytest
 from tests.support.sites.incident_readings import IDS, Timelines, agent, at, by_person, done, reading, switch
 from tests.support.storage.documents import FailingStore, three_stores
 from tests.support.storage.stored_data import CLOCK, KEYRING
-from threefold.features.calls.switch import CallLog, CallSwitch
+from threefold.features.calls.call_switch import CallLog, CallSwitch
 from threefold.features.calls.switch_record import CallRecord
-from threefold.features.failover.switching.steps import Switch, Switches
-from threefold.features.plan import call_rules, failures, timeline
-from threefold.features.plan.copies import Json
+from threefold.features.failover.switching.switch_steps import Switch, Switches
+from threefold.features.plan import call_rules, failure_entries, incident_timeline
+from threefold.features.plan.incident_timeline import Entry
 from threefold.features.plan.mirror import Mirror
-from threefold.features.plan.service import CallMover
+from threefold.features.plan.plan_copies import Json
+from threefold.features.plan.plan_service import CallMover
 from threefold.features.plan.site import PlanSite, SiteDeps
 from threefold.features.plan.stored_plan import Saved, StoredPlan
-from threefold.features.plan.timeline import Entry
 from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.storage.keys.unwrap import unwrap_from_stores
@@ -154,7 +154,7 @@ def bounded(seen: Timelines, seconds: float, *switches: Switch, **more: Any) -> 
     for _ in range(10):
         recorded = frozenset(each.id for each in seen.stored)
         seen.facts = replace(seen.facts, switches=Switches(switches), recorded=recorded, **more)
-        entries = failures.next_entries(seen.facts, seen.incidents, IDS, at(seconds))
+        entries = failure_entries.next_entries(seen.facts, seen.incidents, IDS, at(seconds))
         seen.stored += [each for each in entries if each.id not in recorded]
     return [each.kind for each in seen.stored[before:]]
 
@@ -187,7 +187,7 @@ def test_a_joined_incident_does_not_open_again_when_the_export_no_longer_has_it(
     seen.in_crm("site-lost", joined, Entry("end", "by hand", at(30), "resolved", ""))
     seen.exported[0]["state"] = "resolved"
     seen.exported.append(seen.exported[0] | {"id": duplicate, "duplicate_of": "by hand", "entries": []})
-    seen.stored += timeline.state_changes(seen.incidents, seen.stored)
+    seen.stored += incident_timeline.state_changes(seen.incidents, seen.stored)
     seen.exported = []
     assert seen.incidents == []
     assert bounded(seen, 900, switch(1, 0), switch(2, 800))[:2] == ["opened", "detected"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime
 
-from threefold.features.plan.overview import Measured
+from threefold.features.plan.plan_overview import Measured
 from threefold.features.plan.site import Measuring
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable

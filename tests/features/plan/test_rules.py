@@ -25,12 +25,12 @@ from tests.support.sites.incident_readings import (
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.features.calls.switch_record import CallRecord
-from threefold.features.failover.switching.steps import Switches
-from threefold.features.plan import call_rules, copies, documents, failures, timeline
-from threefold.features.plan.copies import Position
+from threefold.features.failover.switching.switch_steps import Switches
+from threefold.features.plan import call_rules, failure_entries, incident_timeline, plan_copies, plan_documents
+from threefold.features.plan.incident_timeline import Entry
+from threefold.features.plan.plan_copies import Position
 from threefold.features.plan.stored_plan import Saved, StoredPlan
-from threefold.features.plan.timeline import Entry
-from threefold.features.plan.web.visit import with_phone_links
+from threefold.features.plan.web.plan_visit import with_phone_links
 from threefold.kernel.errors import Unavailable
 from threefold.settings.sections.web import Plan
 from threefold_crm.readiness.incidents import printed
@@ -50,7 +50,7 @@ async def test_an_emptied_or_earlier_database_cannot_remove_the_approved_plan(ve
     await reader.load()
     assert reader.shown is not None
     assert reader.shown.plan == reading(3).export["plan"]
-    assert len(reader.names) <= 2 + copies.KEPT_NEWEST + 2
+    assert len(reader.names) <= 2 + plan_copies.KEPT_NEWEST + 2
 
     await writer.save(reading(2), force=True)
     await reader.load()
@@ -60,9 +60,9 @@ async def test_an_emptied_or_earlier_database_cannot_remove_the_approved_plan(ve
 def test_a_flood_of_copies_replaces_only_those_of_its_day() -> None:
     names: list[str] = []
     for day in [*range(30), *[30] * 500]:
-        names.append(copies.next_name(names, copies.APPROVED, START + timedelta(days=day)))
-        names = [name for name in names if name not in copies.surplus(names, copies.APPROVED)]
-    assert len(names) == copies.KEPT_DAYS + copies.KEPT_NEWEST
+        names.append(plan_copies.next_name(names, plan_copies.APPROVED, START + timedelta(days=day)))
+        names = [name for name in names if name not in plan_copies.surplus(names, plan_copies.APPROVED)]
+    assert len(names) == plan_copies.KEPT_DAYS + plan_copies.KEPT_NEWEST
     assert "plan-0000000030-20260408" in names
 
 
@@ -107,8 +107,8 @@ def test_a_loss_its_switch_and_the_fail_back_are_one_incident() -> None:
 
 
 def test_history_and_planned_switches_open_no_incident() -> None:
-    assert failures.history_of(Switches((switch(1, 0),))) == 1
-    assert failures.history_of(Switches((switch(1, 0, STEPS[:4]),))) == 0
+    assert failure_entries.history_of(Switches((switch(1, 0),))) == 1
+    assert failure_entries.history_of(Switches((switch(1, 0, STEPS[:4]),))) == 0
     assert Timelines(history=1).see(60, switch(1, 0), switch(2, 30, planned=True)) == []
 
 
@@ -136,11 +136,11 @@ def test_a_failure_joins_the_incident_that_a_person_has_opened(scenario: str, ex
 
 def test_old_entries_are_removed_only_when_the_crm_has_them() -> None:
     entries = [Entry("1", "a", START, "opened", ""), Entry("2", "a", START, "note", "")]
-    late = START + timeline.KEPT_FOR
-    assert timeline.expired([], entries, {"1", "2"}, late) == ["1", "2"]
-    assert timeline.expired([], entries, {"1"}, late) == []
-    assert timeline.expired([], entries, {"1", "2"}, at(60)) == []
-    assert timeline.expired([{"id": "a", "state": "open"}], entries, {"1", "2"}, late) == []
+    late = START + incident_timeline.KEPT_FOR
+    assert incident_timeline.expired([], entries, {"1", "2"}, late) == ["1", "2"]
+    assert incident_timeline.expired([], entries, {"1"}, late) == []
+    assert incident_timeline.expired([], entries, {"1", "2"}, at(60)) == []
+    assert incident_timeline.expired([{"id": "a", "state": "open"}], entries, {"1", "2"}, late) == []
 
 
 def test_calls_move_automatically_until_a_person_switches() -> None:
@@ -212,5 +212,5 @@ def test_the_next_step_is_the_first_that_the_crm_does_not_have_as_done() -> None
     finished = {"text": "Call", "owner": "Ida", "done_at": START, "done_by": "Ida", "due_on": None}
     waiting = finished | {"text": "Recover", "done_at": None}
     expected = {"Step": "Recover", "Owner": "Ida", "State": "open"}
-    assert documents.next_step([printed.next_steps([finished, waiting, waiting | {"text": "Review"}])]) == expected
-    assert documents.next_step([printed.next_steps([finished])]) is None
+    assert plan_documents.next_step([printed.next_steps([finished, waiting, waiting | {"text": "Review"}])]) == expected
+    assert plan_documents.next_step([printed.next_steps([finished])]) is None

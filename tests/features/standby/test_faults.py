@@ -8,11 +8,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.steps import Step, StepKind, Switch
+from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch
 from threefold.features.failover.switching.switch_words import why_waiting
 from threefold.features.standby.differences import address_notes
 from threefold.features.standby.position import StandbyPosition
-from threefold.features.standby.replay import ReplayFails, ReplayWatch
+from threefold.features.standby.replay_watch import ReplayFails, ReplayWatch
 from threefold.health.monitor.site_faults import of_standbys
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn

@@ -22,8 +22,8 @@ from tests.support.sites.warm_standby import (
     standby_manager,
     wait_for_replay,
 )
-from threefold.features.standby.feed import ForeignCopy, PgWal, WalWriter
-from threefold.features.standby.tablespaces import NewTablespaces, place_tablespaces
+from threefold.features.standby.log_feeder import ForeignCopy, PgWal, WalWriter
+from threefold.features.standby.standby_tablespaces import NewTablespaces, place_tablespaces
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import account

@@ -20,7 +20,7 @@ from tests.support.sites.warm_standby import (
     wait_for_replay,
 )
 from tests.support.waiting import HANG_S, until
-from threefold.features.standby.feed import ForeignCopy
+from threefold.features.standby.log_feeder import ForeignCopy
 from threefold.kernel.errors import Refused
 
 pytestmark = pytest.mark.slow

@@ -22,8 +22,8 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from tests.support.waiting import until
-from threefold.features.standby.copy import CopyDeps
-from threefold.features.standby.replica import make_replica
+from threefold.features.standby.patroni_replica import make_replica
+from threefold.features.standby.standby_restore import CopyDeps
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import find_binaries

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.features.standby.settings import (
+from threefold.features.standby.standby_rules import (
     SYNCHRONOUS_STANDBY_NAMES,
     FolderAction,
     FolderState,

@@ -18,8 +18,8 @@ from tests.support.sites.protect_process import Site, site, until
 from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.sites.warm_standby import cluster_of, fence_log, flushed_lsn, query_standby, running_standby
 from threefold.features.failover.switching.standby_manager import StandbyManager
-from threefold.features.standby import copy as standby_copy
-from threefold.features.standby import server as standby_server
+from threefold.features.standby import standby_restore as standby_copy
+from threefold.features.standby import standby_runner as standby_server
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError

@@ -7,9 +7,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from threefold.cli.status.view import _watcher_lines
+from threefold.features.undo.alerts.alert_rules import AlertRules
 from threefold.features.undo.alerts.beacon import WatchState
-from threefold.features.undo.alerts.rules import AlertRules
-from threefold.features.undo.results import TableCounts
+from threefold.features.undo.records_results import TableCounts
 from threefold.health.status.watcher import watcher_of
 from threefold.kernel.errors import Unavailable
 from threefold.settings.sections.alerts import Alerts

@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.postgres.cluster import BOTH, PASSWORD, cluster
 from tests.support.postgres.wal_log import KEEP_WAL, begin_log, commit, wal_log
-from threefold.features.undo.log import changes
-from threefold.features.undo.session import LiveDatabase
+from threefold.features.undo.log import change_list
+from threefold.features.undo.undo_session import LiveDatabase
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import NoProgress
 
@@ -39,7 +39,7 @@ async def _server(major: int, *setup: str, all_databases: bool = False, **settin
         async def listed(*, pinned: bool = False, **options):
             live = LiveDatabase(primary.dsn(user="reader"), pinned)
             options = {"since": since, "until": None, "table": None, "limit": 50} | options
-            return await changes.list_changes(await wal_log(primary, start), live, NoProgress(), **options)
+            return await change_list.list_changes(await wal_log(primary, start), live, NoProgress(), **options)
 
         yield primary, listed
 
@@ -151,7 +151,7 @@ async def test_replaced_files_keep_their_names(major, compression) -> None:
 
 
 async def test_name_from_a_rewrite_after_the_period(monkeypatch) -> None:
-    monkeypatch.setattr(changes, "_MAX_DEFERRED", 2)
+    monkeypatch.setattr(change_list, "_MAX_DEFERRED", 2)
     setup = ("CREATE TABLE t (id int)", "VACUUM FULL t", "VACUUM FREEZE pg_class")
     async with _server(18, *setup, full_page_writes="off") as (primary, listed):
         xids = [await commit(primary, "INSERT INTO t VALUES (1)") for _ in range(4)]
@@ -197,7 +197,7 @@ async def test_other_databases() -> None:
         start, since = await begin_log(primary), datetime.now(UTC)
         await commit(primary, "DELETE FROM t", "shop")
         log, live = await wal_log(primary, start), LiveDatabase(primary.dsn(user="reader"))
-        found = await changes.list_changes(log, live, NoProgress(), since=since, until=None, table=None, limit=5)
+        found = await change_list.list_changes(log, live, NoProgress(), since=since, until=None, table=None, limit=5)
         assert [(each.database, each.rows) for each in found.transactions] == [("shop", 5)]
         assert "permission denied" in found.notes[-1]
         assert "dropped schema" not in str(await listed())

@@ -13,7 +13,7 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, Crm
 from tests.support.processes import until
 from tests.support.undo.site import SILENT, counts, records_site, transaction_id
-from threefold.features.undo.results import Author
+from threefold.features.undo.records_results import Author
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 from threefold_crm.cases import cases

@@ -14,7 +14,7 @@ import pytest_asyncio
 from tests.support.sites.attachments import SETTINGS, WAITS, attach, protect_files
 from tests.support.undo.server import ADA, TOKEN, finished, records_server
 from tests.support.undo.site import AUTHOR, SILENT, RecordsSite, records_site
-from threefold.features.undo.results import RestoreRequest
+from threefold.features.undo.records_results import RestoreRequest
 from threefold.features.undo.undo_wiring import open_records
 from threefold.features.undo.write import gone_files
 from threefold.kernel.errors import ThreefoldError

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from threefold.features.undo.results import WRITES, Outcome, RestoreRequest, TableReport, UndoRequest
-from threefold.features.undo.web.queries import parse_query
+from threefold.features.undo.records_results import WRITES, Outcome, RestoreRequest, TableReport, UndoRequest
+from threefold.features.undo.web.form_queries import parse_query
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
 from threefold.ui.web.server import listen_on_loopback

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from threefold.features.undo.audit_trail import AuditFile
 from threefold.features.undo.names import choose_table, key_text, parse_key, parse_moment
-from threefold.features.undo.results import AuditEntry
+from threefold.features.undo.records_results import AuditEntry
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 

@@ -10,9 +10,9 @@ import pytest
 from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.postgres.wal_log import KEEP_WAL, begin_log, commit, flushed, wal_log
 from threefold.features.undo.log import scanner as log_scan
-from threefold.features.undo.log.changes import list_changes
+from threefold.features.undo.log.change_list import list_changes
 from threefold.features.undo.log.scanner import LogScanner, full_xid
-from threefold.features.undo.session import LiveDatabase
+from threefold.features.undo.undo_session import LiveDatabase
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal.heap_events import TransactionEnd

@@ -28,10 +28,10 @@ from tests.support.undo.application import (
 from tests.support.undo.server import ADA, commit, finished
 from tests.support.undo.site import AUTHOR, SILENT, records_site
 from tests.support.waiting import HANG_S
-from threefold.features.undo.results import RestoreRequest, UndoRequest
-from threefold.features.undo.session import LiveDatabase, NeedsLogin, RoleLogin
+from threefold.features.undo.records_results import RestoreRequest, UndoRequest
+from threefold.features.undo.undo_session import LiveDatabase, NeedsLogin, RoleLogin
 from threefold.features.undo.undo_wiring import open_records
-from threefold.features.undo.web.jobs import LOGIN_LIFETIME_S, JobRunner, OnDemandService
+from threefold.features.undo.web.records_jobs import LOGIN_LIFETIME_S, JobRunner, OnDemandService
 from threefold.kernel.errors import BadInput, Refused
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]

@@ -10,10 +10,10 @@ import pytest_asyncio
 
 from tests.support.postgres.cluster import BOTH
 from tests.support.undo.site import SILENT, records_site
-from threefold.features.undo.catalog import read_catalog
+from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.live_view import LiveView, read_login
-from threefold.features.undo.past import selection
-from threefold.features.undo.session import LiveDatabase
+from threefold.features.undo.past import partial_copy
+from threefold.features.undo.undo_session import LiveDatabase
 from threefold.recover.snapshot import preparation
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
@@ -57,7 +57,7 @@ async def running(request):
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def here(running, monkeypatch):
-    monkeypatch.setattr(selection, "SPARE_BYTES", 0)
+    monkeypatch.setattr(partial_copy, "SPARE_BYTES", 0)
     await running.records.release()
     return running
 
@@ -124,7 +124,7 @@ async def test_a_question_that_keeps_missing_tables_gets_them_all(here, monkeypa
 
 async def test_a_catalog_that_was_taken_for_a_table_is_fetched(here, monkeypatch):
     ((file,),) = await here.sql("SELECT pg_relation_filenode('pg_trigger')")
-    monkeypatch.setattr(selection, "_user_files", AsyncMock(return_value={file}))
+    monkeypatch.setattr(partial_copy, "_user_files", AsyncMock(return_value={file}))
     assert (await here.records.find(SILENT, "in small", await here.now(), "small")).rows
     assert await is_restored(here, "pg_trigger")
 

@@ -18,8 +18,8 @@ from tests.support.postgres.cluster import BOTH, SUPERUSER
 from tests.support.processes import has_ended
 from tests.support.undo.site import SILENT, records_site, transaction_id
 from tests.support.waiting import until
-from threefold.features.undo.past.copy import Login, PastCopy
-from threefold.features.undo.session import Session
+from threefold.features.undo.past.past_copy import Login, PastCopy
+from threefold.features.undo.undo_session import Session
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.parsing.time_text import iso
 

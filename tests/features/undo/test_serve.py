@@ -26,7 +26,13 @@ from tests.support.undo.server import (
 )
 from tests.support.waiting import next_poll
 from threefold.features.undo.undo_wiring import open_records
-from threefold.features.undo.web.jobs import IDLE_TIMEOUT_S, MAX_RUNNING, RESULT_LIFETIME_S, JobRunner, OnDemandService
+from threefold.features.undo.web.records_jobs import (
+    IDLE_TIMEOUT_S,
+    MAX_RUNNING,
+    RESULT_LIFETIME_S,
+    JobRunner,
+    OnDemandService,
+)
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.ui.web.undo.backend import RecordsBackend

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.features.undo.results import TableCounts
-from threefold.features.undo.summary import summary_of_counts
+from threefold.features.undo.records_results import TableCounts
 from threefold.features.undo.tables import Catalog, ForeignKey, Table
+from threefold.features.undo.undo_words import summary_of_counts
 
 _NAMES = ("companies", "customers", "orders", "order_items", "res_partner", "status", "notes", "users", "teams")
 _REFERENCES = "customers>companies orders>customers order_items>orders users>teams teams>users notes>notes"

@@ -19,7 +19,7 @@ from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.waiting import Polls
 from threefold.features.undo.alerts.beacon import read_state
-from threefold.features.undo.alerts.follower import LogFollower
+from threefold.features.undo.alerts.log_follower import LogFollower
 from threefold.kernel.protocols.webhook import sign
 
 TABLES = "".join(

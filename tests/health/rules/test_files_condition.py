@@ -12,7 +12,7 @@ from rich.console import Console
 
 from threefold.cli.status import check, view
 from threefold.cli.status.all_systems import systems_lines
-from threefold.features.failover.switching.steps import Switches
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.files_condition import WantedSet, assess_files, with_files
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, Protection
 from threefold.health.status.json_form import systems_json

@@ -15,7 +15,7 @@ from tests.support.storage.memory import MemoryStore
 from threefold.cli.shared import common
 from threefold.cli.shared.output import Output
 from threefold.cli.status.summary import protection_lines
-from threefold.features.drill.reports.schedule import History
+from threefold.features.drill.reports.drill_schedule import History
 from threefold.health.checks import processes
 from threefold.health.checks import receivers as receiver_checks
 from threefold.health.rules.health_settings import setup_of

@@ -14,8 +14,8 @@ import pytest
 from tests.support.sites.lost_site import sheet_commands
 from tests.support.storage.memory import MemoryStore
 from threefold.cli.store import hidden_objects
-from threefold.features.failover.switching.journal import SwitchJournal
-from threefold.features.failover.switching.steps import StepKind
+from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores import given as disks
 from threefold.host.init.from_stores.given import given_stores

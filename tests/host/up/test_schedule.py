@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.virtual_time import virtual_time
 from tests.support.waiting import forever
-from threefold.features.drill.reports.schedule import DrillSchedule, History
+from threefold.features.drill.reports.drill_schedule import DrillSchedule, History
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.schedule import JOBS, Job, Schedule
 from threefold.kernel.clock import SystemClock

@@ -18,11 +18,11 @@ from threefold.cli.main import _VERBS, commands_of
 WORK = sorted({options.work.partition(":")[0] for verb in _VERBS for options in commands_of(verb).values()})
 # Modules that assemble something large, and the only commands that may import them at their start.
 USERS = {
-    "threefold.features.failover.agent": {"failback.run", "failover.run", "standby.run"},
+    "threefold.features.failover.site_agent": {"failback.run", "failover.run", "standby.run"},
     "threefold.protect.leader.run": {"protect.run"},
     "threefold.recover.recovery": {"drill.run", "recover.run"},
-    "threefold.features.undo.service": {"records.changes", "records.run", "records.serve"},
-    "threefold.features.drill.runner": {"drill.run"},
+    "threefold.features.undo.records_service": {"records.changes", "records.run", "records.serve"},
+    "threefold.features.drill.drill_runner": {"drill.run"},
     "threefold.host.up.stack": {"demo.run"},
     "threefold_crm.wiring.server": {"crm.run"},
 }

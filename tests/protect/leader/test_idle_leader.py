@@ -16,8 +16,8 @@ from tests.support.failover.samples import leader_status
 from tests.support.sites.protect_process import VERB, Process, Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
-from threefold.features.undo.alerts.follower import LogFollower, PrimaryEnd
-from threefold.features.undo.session import LiveDatabase
+from threefold.features.undo.alerts.log_follower import LogFollower, PrimaryEnd
+from threefold.features.undo.undo_session import LiveDatabase
 from threefold.health.monitor.system_condition import condition_of
 from threefold.health.rules.protection import Commits, Protection, StoreSeen, assess
 from threefold.health.status.collector import read_protection

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.storage.memory import MemoryStore
-from threefold.features.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable

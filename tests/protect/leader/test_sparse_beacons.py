@@ -17,7 +17,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
 from threefold.features.failover.detection.monitor_report import ProbeResult
 from threefold.features.failover.detection.store_monitor import StoreMonitor
-from threefold.features.undo.alerts.follower import LogFollower
+from threefold.features.undo.alerts.log_follower import LogFollower
 from threefold.health.monitor.system_condition import condition_of
 from threefold.health.status.collector import read_protection
 from threefold.health.status.seen import stores_seen

@@ -10,8 +10,8 @@ from tests.support.storage.joint_membership import FORMAT, JOINT, KEYRING, _Join
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING as STORED
 from tests.support.storage.stored_data import create_stored_data
-from threefold.features.failover.switching.journal import SwitchJournal
-from threefold.features.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader import store_replacement

@@ -11,7 +11,7 @@ import pytest
 from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.storage.memory import MemoryStore
 from threefold.features.failover.failover_wiring import lock_data_dir
-from threefold.features.failover.switching.steps import StepKind
+from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.kernel.errors import Refused
 from threefold.recover.before.takeover_checks import refuse_during_switch
 from threefold.settings.components import journal_of

@@ -12,7 +12,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.system.simulation.world import World, run_immediately
 from threefold.features.failover.switching.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
-from threefold.features.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.support.storage.memory import MemoryStore
 from threefold.features.failover.switching.step_consensus import DecisionStores, read_settled
-from threefold.features.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, UnknownMasterKey

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from functools import partial
 
 from tests.support.crm.database import Crm, crm
-from threefold.features.desk.reading import Queries, read_feed
+from threefold.features.desk.feed_queries import Queries, read_feed
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
 from threefold_crm.desk.site_link import LinkDeps, SiteLink

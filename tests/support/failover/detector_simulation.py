@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from tests.support.failover.situations import AWAY, HOME, STORES, THIRD
-from threefold.features.failover.detection.detector import AwakeClock, SiteDetector
 from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.last_reply import LastReply
@@ -26,6 +25,7 @@ from threefold.features.failover.detection.monitor_report import (
     ReportFreshness,
     ServerCondition,
 )
+from threefold.features.failover.detection.site_detector import AwakeClock, SiteDetector
 
 STEP_S = 0.1
 LOSS = 0.05

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.steps import Step, StepKind, Switch
+from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.leader_beacon import LeaderStatus
 

@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from threefold.features.failover.detection.detector import SiteDetector
 from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor_report import (
@@ -20,6 +19,7 @@ from threefold.features.failover.detection.monitor_report import (
     ProbeResult,
     ServerCondition,
 )
+from threefold.features.failover.detection.site_detector import SiteDetector
 
 TICK: Final = 0.25  # all times are multiples of it, so that sums are exact
 STORES: Final = ("S1", "S2", "S3")

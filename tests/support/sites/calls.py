@@ -13,8 +13,8 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.storage.documents import FailingStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
+from threefold.features.calls.call_switch import CallSwitch
 from threefold.features.calls.calls_wiring import call_switch_of
-from threefold.features.calls.switch import CallSwitch
 from threefold.features.calls.switch_record import CallRecord, Centre
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings, load

@@ -15,10 +15,10 @@ from pathlib import Path
 from tests.support.ports import free_port
 from tests.support.processes import Storage
 from tests.support.service.command import Done, threefold, write_secret
-from threefold.features.drill import result as facts
+from threefold.features.drill import drill_result as facts
+from threefold.features.drill.drill_result import Check, DrillResult
 from threefold.features.drill.reports.archive import Kept, ReportArchive
 from threefold.features.drill.reports_wiring import archive_of
-from threefold.features.drill.result import Check, DrillResult
 from threefold.settings.components import open_parts
 from threefold.settings.sections.sections import load
 

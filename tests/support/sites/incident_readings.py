@@ -10,12 +10,12 @@ from uuid import UUID
 
 from threefold.features.calls.switch_record import CallRecord
 from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.steps import Step, StepKind, Switch, Switches
-from threefold.features.plan import call_rules, failures, timeline
-from threefold.features.plan.copies import Position
-from threefold.features.plan.failures import SiteFacts
+from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch, Switches
+from threefold.features.plan import call_rules, failure_entries, incident_timeline
+from threefold.features.plan.failure_entries import SiteFacts
+from threefold.features.plan.incident_timeline import Entry, Ids, Incident
+from threefold.features.plan.plan_copies import Position
 from threefold.features.plan.stored_plan import Reading
-from threefold.features.plan.timeline import Entry, Ids, Incident
 
 IDS = Ids(UUID(int=1))
 START = datetime(2026, 3, 10, 9, tzinfo=UTC)
@@ -56,7 +56,7 @@ class Timelines:
 
     @property
     def incidents(self) -> list[Incident]:
-        return timeline.merged(self.exported, self.stored)
+        return incident_timeline.merged(self.exported, self.stored)
 
     def see(self, seconds: float, *switches: Switch, agent: AgentStatus | None = None) -> list[str]:
         """Returns the kinds of the new entries."""
@@ -64,7 +64,7 @@ class Timelines:
         while True:
             recorded = frozenset(each.id for each in self.stored)
             self.facts = replace(self.facts, switches=Switches(switches), agent=agent, recorded=recorded)
-            if not (entries := failures.next_entries(self.facts, self.incidents, IDS, at(seconds))):
+            if not (entries := failure_entries.next_entries(self.facts, self.incidents, IDS, at(seconds))):
                 return [each.kind for each in self.stored[before:]]
             assert recorded.isdisjoint(each.id for each in entries)
             self.stored += entries

@@ -17,8 +17,8 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import Site, until
 from tests.support.sites.recovery import RecordedProgress
-from threefold.features.standby.copy import CopyDeps
-from threefold.features.standby.server import StandbyPlace
+from threefold.features.standby.standby_restore import CopyDeps
+from threefold.features.standby.standby_runner import StandbyPlace
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn

@@ -18,20 +18,20 @@ import psycopg
 import pytest
 
 from tests.support.postgres.cluster import Cluster
+from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.audit_trail import AuditFile
-from threefold.features.undo.catalog import read_catalog
+from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.live_view import read_login
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import AS_AFTER
 from threefold.features.undo.past.transaction_images import RecordImages, TransactionImages
-from threefold.features.undo.results import Author
-from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import Session
+from threefold.features.undo.records_results import Author
 from threefold.features.undo.tables import Catalog
+from threefold.features.undo.undo_session import Session
 from threefold.features.undo.write import screening, statements
-from threefold.features.undo.write.preparation import Scope
 from threefold.features.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
 from threefold.features.undo.write.triggers import TriggerEffects, TriggerTrial
+from threefold.features.undo.write.write_preparation import Scope
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal import readers as wal_readers

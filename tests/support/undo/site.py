@@ -10,8 +10,8 @@ import psycopg
 
 from tests.support.processes import Process
 from tests.support.sites.protect_process import Site, site
-from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
-from threefold.features.undo.service import RecordsService
+from threefold.features.undo.records_results import Author, RestoreRequest, UndoRequest
+from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.output.progress import NoProgress
 

@@ -8,7 +8,7 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.world import browser_user
 from tests.support.console import console
 from tests.support.sites.diverged import diverged, stop_protection
-from threefold.features.console.copies import Copy
+from threefold.features.console.recovered_copies import Copy
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

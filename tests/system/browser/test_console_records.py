@@ -26,7 +26,7 @@ from tests.support.sites.attachments import SETTINGS, WAITS, protect_files
 from tests.support.sites.protect_process import Site, site
 from tests.support.undo.server import ADA, TOKEN, commit, finished, past_copies
 from tests.support.waiting import until
-from threefold.features.console.jobs.record import load_job
+from threefold.features.console.jobs.job_record import load_job
 from threefold.features.console.restored_files import remove_expired
 from threefold_crm.pages.admin.records_client import RecordsClient
 

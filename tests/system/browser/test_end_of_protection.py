@@ -29,7 +29,7 @@ from tests.support.ports import free_port
 from tests.support.sites.protect_process import Process, Site, site
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, outlast, until
-from threefold.features.console.systems import CURRENT_S
+from threefold.features.console.shown_systems import CURRENT_S
 from threefold.health.status.collector import read_protection
 from threefold.settings.components import open_unchecked
 from threefold.settings.sections.sections import load

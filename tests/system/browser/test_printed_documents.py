@@ -9,9 +9,9 @@ import pytest
 
 from tests.support.browser.world import browser_user
 from tests.support.sites.drill_reports import MASTER, drill_result
+from threefold.features.drill.drill_result import Deviation
 from threefold.features.drill.reports.contents import write_files
-from threefold.features.drill.reports.files import Signer
-from threefold.features.drill.result import Deviation
+from threefold.features.drill.reports.signed_files import Signer
 from threefold.kernel.crypto.keys import Keyring
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]

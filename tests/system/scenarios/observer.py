@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.waiting import next_poll
-from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.errors import ThreefoldError
 from threefold.settings.components import Components, open_parts

@@ -15,7 +15,15 @@ from tests.system.simulation.active_site import active_switch_number, switch_in_
 from tests.system.simulation.leader import PROCESS_TIMEOUT_S, Client
 from tests.system.simulation.wal import Primary, Timeline
 from threefold.features.failover.switching.step_consensus import decide, read_switches
-from threefold.features.failover.switching.steps import Step, StepKind, Switch, Switches, encode, key_of, may_follow
+from threefold.features.failover.switching.switch_steps import (
+    Step,
+    StepKind,
+    Switch,
+    Switches,
+    encode,
+    key_of,
+    may_follow,
+)
 from threefold.kernel.errors import Fenced, NotFound
 from threefold.storage.quorum import leader_change, read_procedure, start
 from threefold.storage.quorum.claim import highest_claim

@@ -12,8 +12,8 @@ from threefold.cli.shared.common import ask_opener, settings_for_disaster, user_
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import facts_table, moment
+from threefold.features.calls.call_switch import MAX_REASON_LENGTH
 from threefold.features.calls.calls_wiring import open_call_switch
-from threefold.features.calls.switch import MAX_REASON_LENGTH
 from threefold.features.calls.switch_record import CallRecord, CallStatus, Centre
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable

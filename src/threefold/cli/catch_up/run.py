@@ -19,10 +19,10 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.cli.catch_up.options import CatchUpOptions, IfUnavailable
-from threefold.features.patroni import run
-from threefold.features.patroni.replica import open_replica
+from threefold.features.patroni import catch_up as run
+from threefold.features.patroni.local_replica import open_replica
+from threefold.features.patroni.log_source import LogSource
 from threefold.features.patroni.server_source import ServerSource
-from threefold.features.patroni.source import LogSource
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, Unavailable

@@ -21,11 +21,11 @@ from typing import Final
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.shared.common import ask_passphrase, execute
 from threefold.cli.shared.find_settings import all_systems
-from threefold.features.console import links as console_folder
+from threefold.features.console import access_links as console_folder
+from threefold.features.console.access_links import Links, Role
+from threefold.features.console.console_state import Console
 from threefold.features.console.jobs.launcher import Jobs
-from threefold.features.console.links import Links, Role
-from threefold.features.console.state import Console
-from threefold.features.console.systems import Systems
+from threefold.features.console.shown_systems import Systems
 from threefold.host.systemd.notify import notify_ready
 from threefold.host.systemd.notify_socket import NotifySocket
 from threefold.kernel.clock import SystemClock
@@ -145,7 +145,7 @@ def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
 
 
 async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
-    from threefold.features.console.serve import serve  # noqa: PLC0415 - the links need no pages
+    from threefold.features.console.console_server import serve  # noqa: PLC0415 - the links need no pages
 
     section = setup.section
     address, certificate = given.listen or section.listen, certificate_of(section, setup.settings_folder)
@@ -174,7 +174,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
 
 async def _serve_again(given: ConsoleOptions, kept: KeptConsole) -> None:
     """Serve after a sleep, with the port and the lock that the process has kept."""
-    from threefold.features.console.serve import serve  # noqa: PLC0415 - the links need no pages
+    from threefold.features.console.console_server import serve  # noqa: PLC0415 - the links need no pages
 
     certificate = (Path(kept.certificate[0]), Path(kept.certificate[1])) if kept.certificate else None
     with socket.socket(fileno=kept.listener) as listener:

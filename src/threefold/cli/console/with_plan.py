@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.shared.running_plan import RunningPlan
+from threefold.features.console.console_state import Console
 from threefold.features.console.plan_site import plan_site_of
-from threefold.features.console.state import Console
 from threefold.health.monitor.endpoint import parse_address
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.settings.web_listener import certificate_of, listener_of

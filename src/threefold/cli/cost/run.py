@@ -17,13 +17,13 @@ from threefold.cli.cost.options import CostOptions
 from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import table
+from threefold.features.cost.cost_report import CONFIGURED, CostReport, compared_store, facts
 from threefold.features.cost.measurements import YEAR_S, Flow
 from threefold.features.cost.measuring import measure_cost
 from threefold.features.cost.model import lost_changes, requests_cost, total
 from threefold.features.cost.objectives import Objectives, PricedPlan, cheapest
 from threefold.features.cost.price_table import prices_of, providers_of, shipped_prices
 from threefold.features.cost.prices import money
-from threefold.features.cost.report import CONFIGURED, CostReport, compared_store, facts
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.output.words import duration as short

@@ -10,9 +10,9 @@ from rich.console import RenderableType
 
 from threefold.cli.drill.options import ListOptions
 from threefold.cli.shared.words import table
-from threefold.features.drill.reports import wording
+from threefold.features.drill.reports import report_words
 from threefold.features.drill.reports.archive import Inventory, ReportArchive
-from threefold.features.drill.reports.schedule import Due, History, day_of
+from threefold.features.drill.reports.drill_schedule import Due, History, day_of
 from threefold.features.drill.reports_wiring import archive_of
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.words import plural
@@ -67,7 +67,7 @@ def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableT
     if history.failed:
         yield f"[red]Drill {history.failed.number} failed[/] at {history.failed.failure}"
     else:
-        yield from filter(None, [wording.newest_trend(summaries)])
+        yield from filter(None, [report_words.newest_trend(summaries)])
     yield due.text
     yield f"Newest: {summaries[-1].sha256} (#{summaries[-1].number})"
     yield f"Folder: {folder}"
@@ -85,7 +85,10 @@ def _table(inventory: Inventory) -> RenderableType:
             day_of(each.began),
             each.plan,
             f"[{_COLOURS.get(each.outcome, 'yellow')}]{each.outcome}[/]",
-            *("-" if value is None else wording.seconds(value) for value in (each.recovery_seconds, each.lost_seconds)),
+            *(
+                "-" if value is None else report_words.seconds(value)
+                for value in (each.recovery_seconds, each.lost_seconds)
+            ),
             str(each.deviations),
             "+".join(inventory.places(each.name)) or "-",
         )

@@ -19,12 +19,12 @@ from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
 from threefold.features.cost.price_table import prices_of
 from threefold.features.drill import result_words, workspace
+from threefold.features.drill.drill_result import DrillResult
+from threefold.features.drill.drill_runner import Drill
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
 from threefold.features.drill.reports.archive import Kept
 from threefold.features.drill.reports_wiring import archive_of
-from threefold.features.drill.result import DrillResult
 from threefold.features.drill.result_words import needs
-from threefold.features.drill.runner import Drill
 from threefold.features.drill.setup import DrillSetup
 from threefold.features.drill.workspace import already_running
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError

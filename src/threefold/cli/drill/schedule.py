@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from threefold.cli.drill.options import ScheduleOptions
-from threefold.features.drill.reports.schedule import History, day_of
+from threefold.features.drill.reports.drill_schedule import History, day_of
 from threefold.features.drill.reports_wiring import archive_of, schedule_of
 from threefold.host.systemd.roles import Role
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units

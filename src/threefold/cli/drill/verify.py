@@ -14,9 +14,8 @@ from threefold.cli.drill.options import PublicKeyOptions, VerifyOptions
 from threefold.cli.shared.common import ask_opener
 from threefold.cli.shared.options import KeyOptions
 from threefold.features.drill.reports.chain import expectation_problems, is_expected
-from threefold.features.drill.reports.files import PublicKey, Signer, public_keys_in
-from threefold.features.drill.reports.schedule import day_of
-from threefold.features.drill.reports.verification import (
+from threefold.features.drill.reports.drill_schedule import day_of
+from threefold.features.drill.reports.report_verification import (
     HINTS,
     Selection,
     Verification,
@@ -24,7 +23,8 @@ from threefold.features.drill.reports.verification import (
     verify_files,
     verify_with_stores,
 )
-from threefold.features.drill.reports.wording import reservation
+from threefold.features.drill.reports.report_words import reservation
+from threefold.features.drill.reports.signed_files import PublicKey, Signer, public_keys_in
 from threefold.features.drill.reports_wiring import archive_of, reports_folder
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock

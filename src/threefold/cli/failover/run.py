@@ -17,13 +17,13 @@ from threefold.features.failover.failover_wiring import (
     standby_manager_of,
     switch_operations,
 )
-from threefold.features.failover.switch_request import cluster_warning, dry_run, read_request
+from threefold.features.failover.request_reader import cluster_warning, dry_run, read_request
 from threefold.features.failover.switching import switch as procedure
 from threefold.features.failover.switching import switch_words
-from threefold.features.failover.switching.journal import SwitchJournal
-from threefold.features.failover.switching.steps import Step, StepKind, Switch
 from threefold.features.failover.switching.switch import AbandonedError
+from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_request import check_request, order_facts, refusal
+from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch
 from threefold.features.failover.switching.switch_words import QUIET_S, acting_site, why_waiting
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event

@@ -21,7 +21,7 @@ from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.features.crm_plugin import required_crm
-from threefold.features.desk.client import notice_test
+from threefold.features.desk.desk_client import notice_test
 from threefold.health.alerts.channels import failure_of
 from threefold.host.init.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
 from threefold.host.init.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk

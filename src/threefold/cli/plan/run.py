@@ -21,11 +21,11 @@ from threefold.cli.shared.common import ask_opener, settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import moment, table
 from threefold.features.crm_plugin import required_crm
-from threefold.features.plan import copies, documents
+from threefold.features.plan import plan_copies, plan_documents
 from threefold.features.plan.call_rules import CENTRES
-from threefold.features.plan.copies import PlanCopy
 from threefold.features.plan.mirror import outdated_error
-from threefold.features.plan.overview import Measured, Overview, ago, way_to_plan
+from threefold.features.plan.plan_copies import PlanCopy
+from threefold.features.plan.plan_overview import Measured, Overview, ago, way_to_plan
 from threefold.features.plan.plan_wiring import link_of, open_crm, site_of
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
@@ -42,7 +42,7 @@ _SAVE_ATTEMPTS = 3  # `threefold plan serve` may save at the same time
 
 
 def _plan_lines(overview: Overview, copy: PlanCopy, measured: Measured) -> list[Text]:
-    title, subtitle, *sections = _document_lines(documents.plan_document(copy, measured))
+    title, subtitle, *sections = _document_lines(plan_documents.plan_document(copy, measured))
     return [title, subtitle, _wrapped_paragraph(overview.age(copy)), *_incidents(overview), *sections]
 
 
@@ -119,7 +119,7 @@ async def show(given: ShowOptions) -> None:
     if given.incident is not None:
         found = overview.incident(given.incident)
         facts = overview.as_record(None, measured) | {"incident": found.id}
-        human = _document_lines(documents.incident_document(overview, found))
+        human = _document_lines(plan_documents.incident_document(overview, found))
     elif chosen is None and overview.incidents:
         facts, human = overview.as_record(None, measured), _lines_without_plan(overview)
     else:
@@ -132,10 +132,10 @@ async def show(given: ShowOptions) -> None:
 async def pdf(given: PdfOptions) -> None:
     overview, chosen, measured = await _read(given)
     if given.incident is not None:
-        document, facts = documents.incident_document(overview, overview.incident(given.incident)), {}
+        document, facts = plan_documents.incident_document(overview, overview.incident(given.incident)), {}
     else:
         chosen = chosen or overview.copy()
-        document = documents.plan_document(chosen, measured)
+        document = plan_documents.plan_document(chosen, measured)
         facts = {"version": chosen.plan["version"], "copy": chosen.name, "saved_at": chosen.saved_at}
     file = given.to or Path("plan.pdf" if given.incident is None else "incident.pdf")
     length = _write_pdf(document, file)
@@ -208,7 +208,10 @@ async def _copies(given: KeyOptions, parts: Components) -> list[PlanCopy]:
     stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
     with suppress(Damaged):
         await stored.load()
-    names = [*copies.series(stored.names, copies.APPROVED), *copies.series(stored.names, copies.CURRENT)]
+    names = [
+        *plan_copies.series(stored.names, plan_copies.APPROVED),
+        *plan_copies.series(stored.names, plan_copies.CURRENT),
+    ]
     found = await asyncio.gather(*(_copy_or_warning(given, stored, name) for name in names))
     return [each for each in found if each is not None]
 

@@ -9,7 +9,7 @@ from threefold.cli.plan.options import ServeOptions
 from threefold.cli.shared.common import ask_opener, execute, settings_for_disaster
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.running_plan import RunningPlan
-from threefold.features.plan.overview import way_to_plan
+from threefold.features.plan.plan_overview import way_to_plan
 from threefold.host.systemd.notify import notify_ready
 from threefold.settings.web_listener import certificate_of, listener_of
 from threefold.ui.web import server

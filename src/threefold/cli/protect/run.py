@@ -13,7 +13,7 @@ from threefold.cli.protect.options import ProtectOptions
 from threefold.cli.shared.systems import serve_systems
 from threefold.features.cost.price_table import terms_of
 from threefold.features.desk.desk_feeder import DeskFeeder
-from threefold.features.drill.reports.stored import StoredReports
+from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.failover.failover_checks import overdue_of
 from threefold.features.patroni.store_source import serve_catch_up
 from threefold.health.alerts.last_alert import LastAlert

@@ -15,8 +15,8 @@ from threefold.cli.records.options import (
     command_options,
 )
 from threefold.features.undo.log.file_names import describe_counts
-from threefold.features.undo.results import ChangeList, ChangeSummary
-from threefold.features.undo.service import RecordsService
+from threefold.features.undo.records_results import ChangeList, ChangeSummary
+from threefold.features.undo.records_service import RecordsService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine.malloc import keep_large_blocks

@@ -20,9 +20,9 @@ from threefold.cli.records.view import known_change, wrapped
 from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
 from threefold.cli.shared.output import Output
 from threefold.features.undo.names import parse_moment
-from threefold.features.undo.results import AuditEntry
-from threefold.features.undo.service import RecordsService
-from threefold.features.undo.session import LoginRejected, NeedsLogin, PasswordRequired, RoleLogin
+from threefold.features.undo.records_results import AuditEntry
+from threefold.features.undo.records_service import RecordsService
+from threefold.features.undo.undo_session import LoginRejected, NeedsLogin, PasswordRequired, RoleLogin
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener

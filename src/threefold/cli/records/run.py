@@ -14,8 +14,8 @@ from threefold.cli.records.options import (
     command_options,
 )
 from threefold.cli.shared.common import user_at_host
-from threefold.features.undo.results import Author, RestoreRequest, UndoRequest
-from threefold.features.undo.summary import command_words
+from threefold.features.undo.records_results import Author, RestoreRequest, UndoRequest
+from threefold.features.undo.undo_words import command_words
 from threefold.kernel.machine.malloc import return_all_buffers
 
 

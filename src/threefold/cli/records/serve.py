@@ -15,11 +15,11 @@ from threefold.cli.records.options import (
 )
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.output import Output
-from threefold.features.undo.service import RecordsService
-from threefold.features.undo.session import RoleLogin
+from threefold.features.undo.records_service import RecordsService
+from threefold.features.undo.undo_session import RoleLogin
 from threefold.features.undo.undo_wiring import open_records
-from threefold.features.undo.web import access, app, jobs
-from threefold.features.undo.web.jobs import OnDemandService
+from threefold.features.undo.web import records_access, records_app, records_jobs
+from threefold.features.undo.web.records_jobs import OnDemandService
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.clock import SystemClock
@@ -39,12 +39,12 @@ async def _serve(given: ServeOptions) -> None:
     settings, listen, api_only = given.settings, given.listen, given.api_only
     database = given.database or (database_name(settings.records.dsn) if settings.records.dsn else None)
     page_path = None if api_only else secrets.token_hex(16)
-    keys = access.AccessSecrets(page_path, _api_token(settings, database, given.output, required=api_only))
+    keys = records_access.AccessSecrets(page_path, _api_token(settings, database, given.output, required=api_only))
     service = _service(given, database)
-    runner = jobs.JobRunner(service, SystemClock(), log_event, database)
+    runner = records_jobs.JobRunner(service, SystemClock(), log_event, database)
     operator = f"{psutil.Process().username()}@{socket.gethostname()} (pages)"
     name = settings.system.name
-    application = app.create_app(runner, keys, system=name, operator=operator)
+    application = records_app.create_app(runner, keys, system=name, operator=operator)
     any_port = listen is None and keys.api_token is None  # `threefold up` may use the configured one
     with server.listen_on_loopback(listen or settings.records_listen, or_free_port=any_port) as listener:
         url = server.url_of(listener)
@@ -90,7 +90,7 @@ def _api_token(settings: Settings, database: str | None, output: Output, *, requ
             raise BadInput("the API must be limited to one database", hint=hint)
         output.note(f"the API for the CRM is off; to turn it on, {hint}")
         return None
-    return access.checked_token(settings.secret(reference))
+    return records_access.checked_token(settings.secret(reference))
 
 
 def _announce(output: Output, url: str, page_path: str | None) -> None:

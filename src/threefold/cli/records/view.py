@@ -16,7 +16,7 @@ from rich.style import Style
 
 from threefold.cli.shared.invocation import program_as_typed
 from threefold.features.undo.log.file_names import describe_counts
-from threefold.features.undo.results import (
+from threefold.features.undo.records_results import (
     FILE_LABELS,
     LABELS,
     SKIPS,
@@ -32,7 +32,7 @@ from threefold.features.undo.results import (
     TableReport,
     WriteReport,
 )
-from threefold.features.undo.summary import with_options
+from threefold.features.undo.undo_words import with_options
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 

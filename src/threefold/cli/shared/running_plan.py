@@ -11,9 +11,9 @@ from typing import Final
 from starlette.types import ASGIApp
 
 from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.features.plan.plan_service import PlanService
 from threefold.features.plan.plan_wiring import open_service
-from threefold.features.plan.service import PlanService
-from threefold.features.plan.web.app import create_app
+from threefold.features.plan.web.plan_app import create_app
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener

@@ -23,11 +23,11 @@ from threefold.cli.source.options import (
     RunOptions,
     StatusOptions,
 )
-from threefold.features.managed_database import operations, preflight, promotion
+from threefold.features.managed_database import copy_promotion, operations, source_preflight
 from threefold.features.managed_database.assessment import assess_copy
-from threefold.features.managed_database.follower import CopyPromoted, Follower
-from threefold.features.managed_database.observation import observe
-from threefold.features.managed_database.session import message_of
+from threefold.features.managed_database.copy_facts import observe
+from threefold.features.managed_database.source_follower import CopyPromoted, Follower
+from threefold.features.managed_database.source_session import message_of
 from threefold.features.managed_database.source_wiring import pg_dump_finder, source_config
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.health.rules.protection import Protection
@@ -44,7 +44,7 @@ from threefold.storage.stores.connecting.policy import Role
 if TYPE_CHECKING:
     from threefold.features.managed_database.assessment import CopyCondition
     from threefold.features.managed_database.config import SourceConfig
-    from threefold.features.managed_database.promotion import Promotion
+    from threefold.features.managed_database.copy_promotion import Promotion
     from threefold.features.managed_database.rows.compare import TableComparison
     from threefold.kernel.output.finding import Finding
 
@@ -126,8 +126,8 @@ def promotion_lines(done: Promotion) -> list[str]:
 def check(given: CheckOptions) -> None:
     output, found = given.output, given.settings
     source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
-    findings = _execute(preflight.check(source, finder, clock), output)
-    findings += _execute(preflight.rehearse(source, finder, clock), output)
+    findings = _execute(source_preflight.check(source, finder, clock), output)
+    findings += _execute(source_preflight.rehearse(source, finder, clock), output)
     findings.sort(key=lambda each: not each.is_fault)
     problems = sum(each.is_fault for each in findings)
     records = [
@@ -144,7 +144,7 @@ def check(given: CheckOptions) -> None:
 def init(given: InitOptions) -> None:
     output, found = given.output, given.settings
     source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
-    for finding in _execute(preflight.check(source, finder, clock), output):
+    for finding in _execute(source_preflight.check(source, finder, clock), output):
         if finding.is_fault:
             raise Refused(finding.text, hint=f"{finding.remedy}; `threefold source check` lists all problems")
         output.warn(finding.text)
@@ -198,7 +198,7 @@ def promote(given: PromoteOptions) -> None:
     address = {"host": given.host or "127.0.0.1", "hostaddr": ""} if given.host or given.port else {}
     dsn = checked_conninfo(found.system.dsn, **address, **({"port": str(given.port)} if given.port else {}))
     source = source_config(found, dsn=dsn, purpose="follow" if given.planned else "promote")
-    done = _execute(promotion.promote(source, SystemClock(), planned=given.planned, force=given.force), output)
+    done = _execute(copy_promotion.promote(source, SystemClock(), planned=given.planned, force=given.force), output)
     facts = {**asdict(done), "complete_at": time_of(done.complete_at)}
     output.result(facts, *promotion_lines(done))
 

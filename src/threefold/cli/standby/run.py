@@ -12,10 +12,10 @@ from pathlib import Path
 from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.cli.standby.options import StandbyOptions
-from threefold.features.failover.agent import Agent
 from threefold.features.failover.failover_wiring import agent_of, lock_data_dir
-from threefold.features.standby.copy import CopyDeps
-from threefold.features.standby.replica import make_replica
+from threefold.features.failover.site_agent import Agent
+from threefold.features.standby.patroni_replica import make_replica
+from threefold.features.standby.standby_restore import CopyDeps
 from threefold.health.monitor.monitor_wiring import Monitors, monitoring
 from threefold.health.monitor.system_metrics import STANDBY_READY
 from threefold.kernel.clock import SystemClock

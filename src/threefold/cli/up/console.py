@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.cli.shared.output import Output
-from threefold.features.console.links import LOCK, Links, Role, last_url, note_url
+from threefold.features.console.access_links import LOCK, Links, Role, last_url, note_url
 from threefold.host.init.create import free_ports
 from threefold.host.init.ports import port_problem
 from threefold.host.up.restarts import RestartCallbacks

@@ -11,10 +11,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
+from threefold.features.calls.call_switch import KIND, CallLog, CallSwitch
+from threefold.features.calls.call_webhook import CallWebhook
 from threefold.features.calls.kamailio import Kamailio
-from threefold.features.calls.switch import KIND, CallLog, CallSwitch
 from threefold.features.calls.switch_record import Connector
-from threefold.features.calls.webhook import CallWebhook
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from threefold.features.console.visit import Visit
+from threefold.features.console.console_visit import Visit
 from threefold.kernel.errors import NotFound
 from threefold.protect.files.wiring.referenced_sets import require_set
 from threefold.settings.components import Components

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Final
 
-from threefold.features.console.state import Console
-from threefold.features.console.systems import System
+from threefold.features.console.console_state import Console
+from threefold.features.console.shown_systems import System
 from threefold.features.plan.plan_wiring import site_of
 from threefold.features.plan.site import PlanSite
 from threefold.kernel.clock import Clock

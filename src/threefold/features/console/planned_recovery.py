@@ -16,7 +16,7 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from threefold.features.cost.measurements import last_recovery
-from threefold.features.drill.reports.stored import StoredReports
+from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.undo.names import parse_moment
 from threefold.health.rules.judged_sets import wanted_sets
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError

@@ -9,16 +9,16 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from threefold.features.console.jobs.record import OUTPUT, End, Job, Json, State
-from threefold.features.console.state import Console
-from threefold.features.console.systems import System
-from threefold.features.undo.past.folder import remove_abandoned
-from threefold.features.undo.results import WriteReport
-from threefold.features.undo.service import RecordsService
+from threefold.features.console.console_state import Console
+from threefold.features.console.jobs.job_record import OUTPUT, End, Job, Json, State
+from threefold.features.console.shown_systems import System
+from threefold.features.undo.past.past_folders import remove_abandoned
+from threefold.features.undo.records_results import WriteReport
+from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_wiring import open_records, past_copies_folder
-from threefold.features.undo.web import access, app
-from threefold.features.undo.web.jobs import Job as RecordsJob
-from threefold.features.undo.web.jobs import JobRunner, OnDemandService, error_json
+from threefold.features.undo.web import records_access, records_app
+from threefold.features.undo.web.records_jobs import Job as RecordsJob
+from threefold.features.undo.web.records_jobs import JobRunner, OnDemandService, error_json
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.settings.components import open_parts
@@ -88,8 +88,10 @@ def add_api(console: Console, database: str) -> None:
     if not (settings.records_token and database):
         hint = "see docs/reference/records-api.md"
         raise BadInput("[records] token and a database are required for --with-records-api", hint=hint)
-    secrets = access.AccessSecrets(None, access.checked_token(settings.secret(settings.records_token)))
-    api = app.create_app(records_of(console, system, database).of_operators, secrets, system=system.name, operator="")
+    secrets = records_access.AccessSecrets(None, records_access.checked_token(settings.secret(settings.records_token)))
+    api = records_app.create_app(
+        records_of(console, system, database).of_operators, secrets, system=system.name, operator=""
+    )
     listener = console.resources.enter_context(server.listen_on_loopback(settings.records_listen))
     console.also["the records API"] = lambda: server.serve_until_cancelled(api, listener.dup(), None)
 

@@ -10,8 +10,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from threefold.features.console.jobs.record import Job, load_job
-from threefold.features.console.state import Console
+from threefold.features.console.console_state import Console
+from threefold.features.console.jobs.job_record import Job, load_job
 
 KEPT_S: Final = 3600.0
 FOLDER: Final = "restored"  # in the job's folder

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
 
-from threefold.features.console.visit import Visit
+from threefold.features.console.console_visit import Visit
 from threefold.features.cost.measurements import bandwidth
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM

@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from threefold.features.cost.cost_report import CostReport, report_of
 from threefold.features.cost.measurements import (
     DAY_S,
     FIRST_FIGURES_S,
@@ -23,8 +24,7 @@ from threefold.features.cost.model import kept_days_of
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.price_table import providers_of, terms_of
 from threefold.features.cost.prices import Prices
-from threefold.features.cost.report import CostReport, report_of
-from threefold.features.failover.switching.steps import StepKind
+from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.health.requirements.activity import read_counters
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.settings.components import Components, active_site_reader, journal_of, store_configs

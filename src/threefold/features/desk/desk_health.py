@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from threefold.features.desk.client import connected_desk, notice_test
+from threefold.features.desk.desk_client import connected_desk, notice_test
 from threefold.health.checks.context import Context
 from threefold.health.checks.receivers import lasting_failure
 from threefold.kernel import local_files

@@ -25,8 +25,8 @@ from urllib.parse import quote
 import psycopg
 
 from threefold.features.drill.commands import running
-from threefold.features.drill.copy import Connection, Copy, Login, rows_of
-from threefold.features.drill.result import Check, Isolation, TableResult
+from threefold.features.drill.drill_copy import Connection, Copy, Login, rows_of
+from threefold.features.drill.drill_result import Check, Isolation, TableResult
 from threefold.features.drill.sandbox import Sandbox, with_mounts
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.features.cost.prices import Prices, Provider, guess_note
-from threefold.features.drill.result import Cost, DrillResult, Estimate, StoreUse, Timing
+from threefold.features.drill.drill_result import Cost, DrillResult, Estimate, StoreUse, Timing
 from threefold.kernel.output.words import duration, size
 from threefold.recover.estimate.estimate import Sizes, about, measured_times, rates_after, rates_sentences
 from threefold.storage.stores.health import StoreOperation, Traffic

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from threefold.features.drill.result import Criteria, Deviation, DrillResult, Objective, Participant
+from threefold.features.drill.drill_result import Criteria, Deviation, DrillResult, Objective, Participant
 from threefold.kernel.output.words import exact_duration
 
 CRITERIA: Final = {  # and the step that checks each

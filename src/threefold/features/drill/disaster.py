@@ -16,7 +16,7 @@ from typing import Final
 
 from threefold.features.failover.agent_beacon import read_agent
 from threefold.features.failover.detection.diagnosis import DiagnosisKind
-from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable

@@ -17,19 +17,19 @@ from psycopg.conninfo import make_conninfo
 from threefold.features.cost.prices import Prices
 from threefold.features.crm_plugin import installed_crm
 from threefold.features.drill.application import ApplicationCheck, without_credentials
-from threefold.features.drill.copy import Copy
 from threefold.features.drill.costs import Tariff
 from threefold.features.drill.criteria import Terms
 from threefold.features.drill.disaster import DisasterWatch
-from threefold.features.drill.result import Participant, Scope
+from threefold.features.drill.drill_copy import Copy
+from threefold.features.drill.drill_result import Participant, Scope
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.setup import CrmPart, DrillSetup, PlanExport
 from threefold.features.drill.workspace import Workspace
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.promotion import Promotion, promote
+from threefold.features.managed_database.copy_promotion import Promotion, promote
 from threefold.features.managed_database.source_wiring import source_config
+from threefold.features.plan.incident_timeline import merged
 from threefold.features.plan.stored_plan import StoredEntries, StoredPlan, read_plan
-from threefold.features.plan.timeline import merged
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.version import version

@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from threefold.features.drill.copy import Copy
-from threefold.features.drill.integrity import some
-from threefold.features.drill.result import Check
+from threefold.features.drill.copy_integrity import some
+from threefold.features.drill.drill_copy import Copy
+from threefold.features.drill.drill_result import Check
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.binaries import library_folder

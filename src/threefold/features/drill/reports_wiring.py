@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from threefold.features.drill.reports.archive import ReportArchive
-from threefold.features.drill.reports.schedule import DrillSchedule
+from threefold.features.drill.reports.drill_schedule import DrillSchedule
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from threefold.features.drill.costs import comparison
-from threefold.features.drill.reports.wording import money
-from threefold.features.drill.result import DrillResult, Estimate, Step
+from threefold.features.drill.drill_result import DrillResult, Estimate, Step
+from threefold.features.drill.reports.report_words import money
 from threefold.kernel.output.words import duration, plural, size
 
 

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from threefold.features.drill.application import ApplicationCheck
-from threefold.features.drill.copy import Copy
 from threefold.features.drill.costs import Tariff
 from threefold.features.drill.criteria import Terms
 from threefold.features.drill.disaster import DisasterWatch
-from threefold.features.drill.result import Check, Scope
+from threefold.features.drill.drill_copy import Copy
+from threefold.features.drill.drill_result import Check, Scope
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.workspace import Workspace
-from threefold.features.managed_database.promotion import Promotion
+from threefold.features.managed_database.copy_promotion import Promotion
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.postgres.binaries import Binaries

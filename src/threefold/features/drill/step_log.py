@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final
 
-from threefold.features.drill.result import Check, Step, StepOutcome
+from threefold.features.drill.drill_result import Check, Step, StepOutcome
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.progress import Progress
 

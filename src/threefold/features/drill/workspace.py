@@ -15,7 +15,7 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
-from threefold.features.drill.result import Check, DrillResult
+from threefold.features.drill.drill_result import Check, DrillResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.recover.folder.durable_writes import write_durably

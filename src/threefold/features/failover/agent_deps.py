@@ -9,11 +9,11 @@ from typing import Final
 
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor
-from threefold.features.failover.policy import FailoverPolicy
-from threefold.features.failover.switching.journal import SwitchJournal
+from threefold.features.failover.failover_policy import FailoverPolicy
 from threefold.features.failover.switching.standby_manager import StandbyManager
-from threefold.features.failover.switching.steps import Active, Switch, Switches
 from threefold.features.failover.switching.switch import SwitchDeps
+from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.features.failover.switching.switch_steps import Active, Switch, Switches
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable

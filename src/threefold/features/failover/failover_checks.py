@@ -7,9 +7,9 @@ import socket
 from threefold.features.failover.agent_beacon import wait_for_agent
 from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S, REPORT_INTERVAL_S
 from threefold.features.failover.detection.store_monitor import read_reports
-from threefold.features.failover.preflight import FailoverReadiness
+from threefold.features.failover.failover_readiness import FailoverReadiness
 from threefold.features.failover.switching.stale_switch import StaleSwitchMonitor
-from threefold.features.failover.switching.steps import Switch
+from threefold.features.failover.switching.switch_steps import Switch
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import Report
 from threefold.postgres.sql import read_only_session

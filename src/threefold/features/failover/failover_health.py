@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus
-from threefold.features.failover.switching.steps import StepKind
+from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.health.status.status_words import StatusLine, Tone
 from threefold.health.status.system_status import Sites
 from threefold.kernel.output.words import duration, plural

@@ -10,20 +10,20 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from threefold.features.failover.agent import Agent
 from threefold.features.failover.agent_deps import AgentDeps, AgentSite
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
+from threefold.features.failover.site_agent import Agent
 from threefold.features.failover.switching.files_agents import FilesAgents
-from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.features.failover.switching.site_files import SiteFiles, SiteSet
 from threefold.features.failover.switching.standby_manager import StandbyManager
-from threefold.features.failover.switching.steps import Active, Switch, agent_named
 from threefold.features.failover.switching.switch import SwitchDeps
-from threefold.features.standby.copy import CopyDeps
+from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.features.failover.switching.switch_steps import Active, Switch, agent_named
 from threefold.features.standby.files_copy import FilesCopy
 from threefold.features.standby.files_place import CopyPlace
-from threefold.features.standby.server import StandbyPlace
+from threefold.features.standby.standby_restore import CopyDeps
+from threefold.features.standby.standby_runner import StandbyPlace
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.disk import file_lock
 from threefold.kernel.disk.file_lock import try_lock

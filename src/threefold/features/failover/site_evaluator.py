@@ -19,7 +19,14 @@ from threefold.features.failover.agent_deps import AgentDeps, JournalView, OnceL
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis import DiagnosisKind as VerdictKind
 from threefold.features.failover.detection.monitor import SiteDiagnoser
-from threefold.features.failover.policy import CLUSTER_GRACE_S, Action, Advice, ClusterSeen, StandbyReadiness, advise
+from threefold.features.failover.failover_policy import (
+    CLUSTER_GRACE_S,
+    Action,
+    Advice,
+    ClusterSeen,
+    StandbyReadiness,
+    advise,
+)
 from threefold.features.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
 from threefold.features.failover.upgrade_hold import UpgradeHold
 from threefold.features.standby.machine_fit import build_obstacle

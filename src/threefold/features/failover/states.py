@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import Final
 
-from threefold.features.failover.switching.steps import StepKind, Switch
+from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.kernel.errors import Refused
 
 

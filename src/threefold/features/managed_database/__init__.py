@@ -6,15 +6,16 @@ The source is told only positions whose changes are on two stores; subscription.
 
 Read in this order:
 
-1. follower.py is `threefold source init` and `run`. It builds the copy (databases.py), and runs the loops.
-2. stream.py keeps the worker running (subscription.py). Before each start, continuity.py checks that the source
-   continues where the copy has stopped. rows/bridge.py applies the transactions at which the worker fails.
-3. maintenance.py follows the source's schema with schema/sync.py, keeps the publication complete (publication.py), and
-   has rows/table_check.py compare and load the pending tables.
+1. source_follower.py is `threefold source init` and `run`. It builds the copy (copy_databases.py), and runs the loops.
+2. stream_keeper.py keeps the worker running (subscription.py). Before each start, source_continuity.py checks that the
+   source continues where the copy has stopped. rows/bridge.py applies the transactions at which the worker fails.
+3. copy_maintenance.py follows the source's schema with schema/sync.py, keeps the publication complete (publication.py),
+   and has rows/table_check.py compare and load the pending tables.
 4. relay.py and relay.py pass the changes to the worker, and its confirmations back to the source.
-5. observation.py measures the copy, assessment.py judges it, and follower.py repeats both for the metrics.
+5. copy_facts.py measures the copy, assessment.py judges it, and source_follower.py repeats both for the metrics.
 
-All of them use the sessions of session.py, the names of config.py, the tables as catalog.py reads them, and the records
-that state.py keeps in the copy. The other commands are in preflight.py and preflight.py (`check`), promotion.py with
-sequences.py (`promote`), and operations.py (`compare`, `remove`).
+All of them use the sessions of source_session.py, the names of config.py, the tables as table_catalog.py reads them,
+and the records that copy_state.py keeps in the copy. The other commands are in source_preflight.py and
+source_preflight.py (`check`), copy_promotion.py with sequence_values.py (`promote`), and operations.py (`compare`,
+`remove`).
 """

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.continuity import WENT_BACK
-from threefold.features.managed_database.maintenance import problem_hint
-from threefold.features.managed_database.observation import CopyFacts
-from threefold.features.managed_database.state import OTHER_SYSTEM, OTHER_SYSTEM_HINT
+from threefold.features.managed_database.copy_facts import CopyFacts
+from threefold.features.managed_database.copy_maintenance import problem_hint
+from threefold.features.managed_database.copy_state import OTHER_SYSTEM, OTHER_SYSTEM_HINT
+from threefold.features.managed_database.source_continuity import WENT_BACK
 from threefold.health.rules.protection import Assessment, state_of
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.finding import Finding, Severity, gravest_first

@@ -5,13 +5,13 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 from typing import Final
 
-from threefold.features.managed_database import catalog, state
+from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.databases import CopyDatabases
+from threefold.features.managed_database.copy_databases import CopyDatabases
 from threefold.features.managed_database.publication import Publication, wants
 from threefold.features.managed_database.rows.compare import TableComparison
 from threefold.features.managed_database.rows.table_check import TableCheck
-from threefold.features.managed_database.session import on_copy, on_source
+from threefold.features.managed_database.source_session import on_copy, on_source
 from threefold.features.managed_database.subscription import drop_slot, refuse_if_synchronous, slot_status, slots_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Unavailable
@@ -36,20 +36,20 @@ async def compare_all(
     if found is None or found.promoted or found.recovered:
         raise NotFound("no complete copy follows the source", hint="see `threefold source status`")
     async with on_source(config) as source, on_copy(config, config.database) as copy:
-        names = [each.name for each in await catalog.tables(source, config) if wants(each, config)]
+        names = [each.name for each in await table_catalog.tables(source, config) if wants(each, config)]
         check = TableCheck(source, copy, config, found.slot, clock, discard_event, progress)
         progress.step("compare", "comparing row counts and checksums", total=len(names), unit="tables")
         results: dict[str, TableComparison] = {}
         for _ in range(_ATTEMPTS):
-            while batch := await check.compare([e for e in await state.tables(copy) if _is_left(e, results)]):
+            while batch := await check.compare([e for e in await copy_state.tables(copy) if _is_left(e, results)]):
                 results |= {each.table: each for each in batch}
                 progress.advance(len(batch))
     return list(results.values()), [name for name in names if name not in results]
 
 
-def _is_left(table: state.TrackedTable, results: dict[str, TableComparison]) -> bool:
+def _is_left(table: copy_state.TrackedTable, results: dict[str, TableComparison]) -> bool:
     """Return whether a table still has to be compared: it is copied and loaded, and has no result yet."""
-    return table.copied and table.pending != state.NOT_LOADED and table.name not in results
+    return table.copied and table.pending != copy_state.NOT_LOADED and table.name not in results
 
 
 async def remove(config: SourceConfig, clock: Clock, *, dry_run: bool) -> list[str]:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import psycopg
 
-from threefold.features.managed_database import catalog
-from threefold.features.managed_database.catalog import Table
+from threefold.features.managed_database import table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.session import Session
+from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.table_catalog import Table
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.sql_text import identifier, literal
 from threefold.kernel.report import Report
@@ -71,7 +71,7 @@ class Publication:
         table was locked, so that the call has to be repeated.
         """
         tables = [
-            each for each in await catalog.tables(self._source, self._config) if each.published or each.oid in add
+            each for each in await table_catalog.tables(self._source, self._config) if each.published or each.oid in add
         ]
         statements = [*filter(None, map(self._statement, tables)), *map(self._drop, await self._in_excluded_schemas())]
         complete = True

@@ -31,9 +31,16 @@ import psycopg
 from psycopg import generators, pq
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.managed_database import state
+from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.session import Session, cancel_all, message_of, on_copy, on_source, until_first
+from threefold.features.managed_database.source_session import (
+    Session,
+    cancel_all,
+    message_of,
+    on_copy,
+    on_source,
+    until_first,
+)
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.sql_text import literal
@@ -211,7 +218,7 @@ class Forwarding:
             self._reported.clear()
             applied, clock = self._report
             if stored < min(applied, self._last_commit):  # WAL without published changes costs no request to a store
-                await state.wait_for_stores(self._copy)
+                await copy_state.wait_for_stores(self._copy)
             stored = applied
             self._source.pgconn.put_copy_data(_REPORT.pack(b"r", stored, stored, stored, clock, self._wants_reply))
             self._wants_reply = False

@@ -12,7 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from threefold.features.managed_database.assessment import CopyCondition, assess_copy, unknown
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.observation import observe
+from threefold.features.managed_database.copy_facts import observe
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.binaries import find_binaries

@@ -12,7 +12,7 @@ creates that file after the stores have everything, and removes it when the work
 server's temporary files, which a restart deletes and a snapshot omits: a recovered copy cannot consume the slot.
 
 One case is beyond this: if only the postmaster is killed, a direct worker stops waiting and sends its feedback before
-it exits. `stream.py` therefore ends a worker that has waited for several seconds.
+it exits. `stream_keeper.py` therefore ends a worker that has waited for several seconds.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from typing import Any, Final
 
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.managed_database import state
+from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.relay import HOST_PREFIX, Relay
-from threefold.features.managed_database.session import Session, on_source
+from threefold.features.managed_database.source_session import Session, on_source
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -127,7 +127,7 @@ class Subscription:
             await self._copy.rows(f"ALTER SUBSCRIPTION {self._name} DISABLE")
         while (await self.status()).pid is not None:
             await self._clock.sleep(_POLL_S)
-        await state.wait_for_stores(self._copy)
+        await copy_state.wait_for_stores(self._copy)
 
     async def start(self, relay: Relay | None) -> None:
         """Enable the subscription, and wait until its worker streams or has stopped with an error.
@@ -158,7 +158,7 @@ class Subscription:
 
     async def refresh(self, relay: Relay | None) -> None:
         """Subscribe to the tables that are published now. Their rows are loaded by `rows.load`."""
-        await state.wait_for_stores(self._copy)
+        await copy_state.wait_for_stores(self._copy)
         async with self._password(relay if (await self.status()).relayed else None):
             # The password file must not outlast this call by a wait for the stores. On the source, the refresh may
             # wait for the lock of a migration, whose commit may wait for this subscription.

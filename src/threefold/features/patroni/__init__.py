@@ -1,11 +1,11 @@
 """The catch-up: fences the old primary, and gives a replica every confirmed commit before its promotion.
 
-Patroni runs `threefold catch-up` on a replica before it promotes that replica. Begin with run.py, which has the steps.
-source.py decides whether the log can complete the replica, and from which position. replica.py reads the replica's
-state and wakes its replay, and segments.py writes the missing WAL into its pg_wal.
+Patroni runs `threefold catch-up` on a replica before it promotes that replica. Begin with catch_up.py, which has the
+steps. log_source.py decides whether the log can complete the replica, and from which position. local_replica.py reads
+the replica's state and wakes its replay, and replica_segments.py writes the missing WAL into its pg_wal.
 
-source.py defines what the catch-up needs from the log. On a host with the keys, store_source.py gets that from the
-stores. On any other host, server_source.py asks a DRaaS server, which answers with listener.py. run.py
+log_source.py defines what the catch-up needs from the log. On a host with the keys, store_source.py gets that from the
+stores. On any other host, server_source.py asks a DRaaS server, which answers with listener.py. catch_up.py
 repeats the requests of either.
 
 The fence itself is in protect/leader/catch_up_fence.py, which names the replica as the log's heir

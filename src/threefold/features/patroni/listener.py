@@ -17,7 +17,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from threefold.features.patroni.source import MAX_READ_BYTES, ROUTES, FenceRequest, LogSource
+from threefold.features.patroni.log_source import MAX_READ_BYTES, ROUTES, FenceRequest, LogSource
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait

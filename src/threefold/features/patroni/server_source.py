@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from threefold.features.patroni.source import MAX_READ_BYTES, ROUTES, FenceRequest, LogView
+from threefold.features.patroni.log_source import MAX_READ_BYTES, ROUTES, FenceRequest, LogView
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.network import http_client

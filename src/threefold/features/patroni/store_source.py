@@ -12,7 +12,7 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from threefold.features.patroni.source import FenceRequest, LogView
+from threefold.features.patroni.log_source import FenceRequest, LogView
 from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report

@@ -12,9 +12,9 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.features.calls.switch_record import CallRecord, Centre
-from threefold.features.failover.switching.steps import StepKind
-from threefold.features.plan.failures import SiteFacts, time_of
-from threefold.features.plan.timeline import AUTOMATIC, Entry, Ids, Incident
+from threefold.features.failover.switching.switch_steps import StepKind
+from threefold.features.plan.failure_entries import SiteFacts, time_of
+from threefold.features.plan.incident_timeline import AUTOMATIC, Entry, Ids, Incident
 from threefold.kernel.output.words import sentence
 
 CENTRES: Final = {"main": "the main centre", "second": "the second centre"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from typing import Protocol
 
-from threefold.features.plan.copies import Json
+from threefold.features.plan.plan_copies import Json
 from threefold.features.plan.stored_plan import Reading
 
 

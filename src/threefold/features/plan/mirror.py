@@ -6,7 +6,7 @@ from collections.abc import Hashable
 from datetime import timedelta
 from typing import Final
 
-from threefold.features.plan import copies, timeline
+from threefold.features.plan import incident_timeline, plan_copies
 from threefold.features.plan.crm_source import CrmSource
 from threefold.features.plan.site import PlanSite
 from threefold.features.plan.stored_plan import Reading, Saved
@@ -78,7 +78,7 @@ class Mirror:
     def _is_saved(self, reading: Reading) -> bool:
         plan = self._site.plan
         same = plan.current is not None and plan.current.export == reading.export
-        return same and not copies.is_new_approval(reading.export["plan"], plan.approved)
+        return same and not plan_copies.is_new_approval(reading.export["plan"], plan.approved)
 
     def _is_postponed(self, reading: Reading) -> bool:
         """Counts of messages change every second during an outreach."""
@@ -86,11 +86,11 @@ class Mirror:
         if current is None or current.export == reading.export:
             return False
         recent = timedelta() <= self._clock.now() - current.saved_at < _FIGURES_INTERVAL
-        return recent and copies.differs_only_in_figures(current.export, reading.export)
+        return recent and plan_copies.differs_only_in_figures(current.export, reading.export)
 
     async def _write(self, reading: Reading) -> None:
         plan = self._site.plan
-        if plan.current is not None and copies.is_outdated(reading.before, plan.current.position):
+        if plan.current is not None and plan_copies.is_outdated(reading.before, plan.current.position):
             raise outdated_error()
         if check := self._site.deps.before_saving:
             await check()
@@ -105,7 +105,7 @@ class Mirror:
         site, writer = self._site, self._crm.writer
         if writer != self._filed_at and writer is not None:  # a database from an earlier time lacks entries again
             self._filed, self._filed_at = set(), writer
-        await site.add(timeline.state_changes(site.incidents(), site.entries.known.values()))
+        await site.add(incident_timeline.state_changes(site.incidents(), site.entries.known.values()))
         if writer is None:
             return
         entries = sorted(
@@ -116,7 +116,7 @@ class Mirror:
         if refusals:
             raise refusals[0]
 
-    async def _file(self, batch: list[timeline.Entry]) -> Exception | None:
+    async def _file(self, batch: list[incident_timeline.Entry]) -> Exception | None:
         """Returns why the CRM has refused an entry. The others are filed nevertheless. Raises Unavailable."""
         try:
             count = await self._crm.file([each.as_record() for each in batch])
@@ -136,4 +136,6 @@ class Mirror:
         site = self._site
         if not site.crm_problem and site.confirmed_at is not None:
             known = site.entries.known.values()
-            await site.entries.remove(timeline.expired(site.plan.incidents, known, self._filed, self._clock.now()))
+            await site.entries.remove(
+                incident_timeline.expired(site.plan.incidents, known, self._filed, self._clock.now())
+            )

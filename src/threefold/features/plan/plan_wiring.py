@@ -9,8 +9,8 @@ from functools import partial
 from threefold.features.calls.calls_wiring import call_switch_of
 from threefold.features.crm_plugin import installed_crm
 from threefold.features.plan.crm_source import CrmSource
-from threefold.features.plan.overview import Measured
-from threefold.features.plan.service import PlanService
+from threefold.features.plan.plan_overview import Measured
+from threefold.features.plan.plan_service import PlanService
 from threefold.features.plan.site import Measuring, PlanSite, SiteDeps
 from threefold.features.plan.site_watch import SiteWatch
 from threefold.features.plan.stored_plan import StoredLink, StoredPlan

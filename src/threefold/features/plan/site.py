@@ -13,13 +13,13 @@ from datetime import datetime
 from typing import Final
 from uuid import UUID
 
-from threefold.features.calls.switch import CallSwitch
+from threefold.features.calls.call_switch import CallSwitch
 from threefold.features.calls.switch_record import CallRecord
-from threefold.features.plan import call_rules, timeline
+from threefold.features.plan import call_rules, incident_timeline
 from threefold.features.plan.crm_source import CrmSource
-from threefold.features.plan.overview import Measured, Overview
+from threefold.features.plan.incident_timeline import Entry, Ids, Incident
+from threefold.features.plan.plan_overview import Measured, Overview
 from threefold.features.plan.stored_plan import StoredEntries, StoredLink, StoredPlan
-from threefold.features.plan.timeline import Entry, Ids, Incident
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -126,7 +126,10 @@ class PlanSite:
         """The loops call this several times a second, so the result is kept until its sources change."""
         sources = (self.plan.current, frozenset(self.entries.known))
         if sources != self._merged_from:
-            self._merged_from, self._merged = sources, timeline.merged(self.plan.incidents, self.entries.known.values())
+            self._merged_from, self._merged = (
+                sources,
+                incident_timeline.merged(self.plan.incidents, self.entries.known.values()),
+            )
         return self._merged
 
     def overview(self) -> Overview:

@@ -9,12 +9,12 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
-from threefold.features.failover.switching.journal import SwitchJournal
-from threefold.features.failover.switching.steps import Switches
-from threefold.features.plan import failures
-from threefold.features.plan.failures import SiteFacts
+from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.features.failover.switching.switch_steps import Switches
+from threefold.features.plan import failure_entries
+from threefold.features.plan.failure_entries import SiteFacts
+from threefold.features.plan.incident_timeline import Entry
 from threefold.features.plan.site import PlanSite
-from threefold.features.plan.timeline import Entry
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.protect.reports.leader_beacon import read_leader
 
@@ -54,7 +54,9 @@ class SiteWatch:
     async def observe(self) -> None:
         """Five reads while nothing happens. Raises Unavailable with fewer than two stores."""
         switches = await self._switches()
-        history = self.facts.history if self.facts else await self._site.entries.history(failures.history_of(switches))
+        history = (
+            self.facts.history if self.facts else await self._site.entries.history(failure_entries.history_of(switches))
+        )
         primary = self._journal.primary_site
         agent = await self._agent(next(name for name in self._sites if name != switches.active(primary).site))
         self._note_suspicion(agent)
@@ -79,7 +81,7 @@ class SiteWatch:
     def _next(self, facts: SiteFacts) -> list[Entry]:
         site = self._site
         facts = replace(facts, recorded=frozenset(site.entries.known))
-        return failures.next_entries(facts, site.incidents(), site.ids, self._clock.now())
+        return failure_entries.next_entries(facts, site.incidents(), site.ids, self._clock.now())
 
     async def _switches(self) -> Switches:
         if self.facts is not None and self._clock.monotonic() - self._read_at < _FULL_READ_S:
@@ -105,11 +107,11 @@ class SiteWatch:
     def _note_suspicion(self, agent: AgentStatus | None) -> None:
         """An operator's order does not say when the failure began, so that is kept until shortly after the switch."""
         now = self._clock.now()
-        if agent is not None and agent.verdict not in {*failures.HEALTHY, "", "unknown", "slow"}:
-            began = failures.verdict_began(agent)
+        if agent is not None and agent.verdict not in {*failure_entries.HEALTHY, "", "unknown", "slow"}:
+            began = failure_entries.verdict_began(agent)
             first = self._suspicion or _Suspicion(began, datetime.fromisoformat(agent.at), now)
             self._suspicion = _Suspicion(min(began, first.began_at), first.reported_at, now)
-        elif (agent is not None and agent.verdict in failures.HEALTHY) or (
+        elif (agent is not None and agent.verdict in failure_entries.HEALTHY) or (
             self._suspicion is not None and now - self._suspicion.seen_at > _SUSPICION_KEPT_FOR
         ):
             self._suspicion = None

@@ -1,6 +1,6 @@
 """Reads and writes the documents that `threefold plan` keeps in the stores.
 
-These are the copies of the CRM's export, for which copies.py has the rules, and the following ones:
+These are the copies of the CRM's export, for which plan_copies.py has the rules, and the following ones:
 
     entry-{id}       an entry of a timeline
     claim-{id}       the process that carries out a request to move calls
@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from threefold.features.plan import copies
-from threefold.features.plan.copies import APPROVED, CURRENT, Json, PlanCopy, Position
-from threefold.features.plan.timeline import Entry, incident_of
+from threefold.features.plan import plan_copies
+from threefold.features.plan.incident_timeline import Entry, incident_of
+from threefold.features.plan.plan_copies import APPROVED, CURRENT, Json, PlanCopy, Position
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import ALPHABET, GROUP_CHARACTERS
@@ -75,7 +75,7 @@ class StoredPlan:
     @property
     def shown(self) -> PlanCopy | None:
         """The copy whose plan readers get."""
-        if self.current is None or (self.approved and copies.has_lost_content(self.current.plan, self.approved)):
+        if self.current is None or (self.approved and plan_copies.has_lost_content(self.current.plan, self.approved)):
             return self.approved
         return self.current
 
@@ -91,13 +91,13 @@ class StoredPlan:
         # One store that has nothing may have been emptied.
         names = self.names = await self.documents.names(at_least=at_least) or await self.documents.names()
         try:
-            self._keep(CURRENT, await self._newest(copies.series(names, CURRENT), self.current))
+            self._keep(CURRENT, await self._newest(plan_copies.series(names, CURRENT), self.current))
         finally:
-            self._keep(APPROVED, await self._newest(copies.series(names, APPROVED), self.approved))
+            self._keep(APPROVED, await self._newest(plan_copies.series(names, APPROVED), self.approved))
 
     async def read(self, name: str) -> PlanCopy:
         """Read the copy of the plan with this name. Raises NotFound, Unavailable or Damaged."""
-        known = name in copies.series(self.names, CURRENT) + copies.series(self.names, APPROVED)
+        known = name in plan_copies.series(self.names, CURRENT) + plan_copies.series(self.names, APPROVED)
         body = await self.documents.read(name) if known else None
         if body is None:
             raise NotFound(f"copy {name} not found", hint="`threefold plan list` shows the copies")
@@ -109,10 +109,10 @@ class StoredPlan:
             await self.load(at_least=2)
         current, plan = self.current, reading.export["plan"]
         changed = current is None or current.export != reading.export
-        if changed and current is not None and not force and copies.is_outdated(reading.before, current.position):
+        if changed and current is not None and not force and plan_copies.is_outdated(reading.before, current.position):
             return Saved.OUTDATED
         differs = self.approved is None or self.approved.plan != plan
-        approval = copies.is_new_approval(plan, self.approved) or (force and bool(plan["version"]) and differs)
+        approval = plan_copies.is_new_approval(plan, self.approved) or (force and bool(plan["version"]) and differs)
         if approval:
             await self._add(APPROVED, {"plan": plan, "incidents": []}, reading.after)
         if changed or force:
@@ -121,10 +121,10 @@ class StoredPlan:
 
     async def _add(self, which: str, export: Json, position: Position) -> None:
         now = self._clock.now()
-        name = copies.next_name(self.names, which, now)
+        name = plan_copies.next_name(self.names, which, now)
         stored = PlanCopy.decode(name, await self.documents.put(name, PlanCopy(name, now, position, export).encode()))
         self._keep(which, stored)
-        surplus = copies.surplus([*self.names, name], which)
+        surplus = plan_copies.surplus([*self.names, name], which)
         self.names = sorted({*self.names, name} - set(surplus))
         await self.documents.remove(*surplus)
         if stored.export != export:

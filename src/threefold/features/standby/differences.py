@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from threefold.features.standby.folder import editing_standby, has_own_rules
+from threefold.features.standby.standby_folder import editing_standby, has_own_rules
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.process import Server

@@ -18,8 +18,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from threefold.features.standby.folder import editing_standby
-from threefold.features.standby.server import StandbyRunner
+from threefold.features.standby.standby_folder import editing_standby
+from threefold.features.standby.standby_runner import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress

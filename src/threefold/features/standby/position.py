@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.features.standby.settings import age
+from threefold.features.standby.standby_rules import age
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn

@@ -6,7 +6,6 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from threefold.features.standby.copy import CopyDeps
 from threefold.features.standby.differences import (
     SOCKETS,
     differences,
@@ -14,9 +13,10 @@ from threefold.features.standby.differences import (
     own_paths_changed,
     primary_settings,
 )
-from threefold.features.standby.folder import allow_login, editing_standby, noting_reductions, reduce_again
 from threefold.features.standby.machine_fit import MachineFit
-from threefold.features.standby.server import StandbyRunner
+from threefold.features.standby.standby_folder import allow_login, editing_standby, noting_reductions, reduce_again
+from threefold.features.standby.standby_restore import CopyDeps
+from threefold.features.standby.standby_runner import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import read_marker

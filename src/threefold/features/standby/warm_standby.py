@@ -6,7 +6,7 @@ primary, because Threefold creates only the DRaaS server's slot there (invariant
 one that commits wait for.
 
 The standby may have more WAL than the log: bytes that the primary had flushed and that were not acknowledged. That is
-harmless (settings.py). Below the log's end it must not differ from the log. If it does, it has another history:
+harmless (standby_rules.py). Below the log's end it must not differ from the log. If it does, it has another history:
 `feed` raises `ForeignCopy`, and the next `prepare` rebuilds it.
 
 This process may be killed at any moment: PostgreSQL keeps running, and `prepare` and `start` continue with it.
@@ -20,21 +20,21 @@ import asyncio
 import dataclasses
 from pathlib import Path
 
-from threefold.features.standby.copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.features.standby.differences import keeping_notes, own_settings
-from threefold.features.standby.feed import LogFeeder, PgWal
-from threefold.features.standby.folder import editing_standby
-from threefold.features.standby.promotion import Promotion
-from threefold.features.standby.server import StandbyPlace, StandbyRunner
-from threefold.features.standby.settings import (
+from threefold.features.standby.log_feeder import LogFeeder, PgWal
+from threefold.features.standby.settings_follower import NewerSettings, SettingsFollower
+from threefold.features.standby.standby_folder import editing_standby
+from threefold.features.standby.standby_promotion import Promotion
+from threefold.features.standby.standby_restore import CopyDeps, Prepared, make_copy, newest_record
+from threefold.features.standby.standby_rules import (
     FolderAction,
     FolderState,
     choose_action,
     first_difference,
     standby_overrides,
 )
-from threefold.features.standby.settings_follower import NewerSettings, SettingsFollower
-from threefold.features.standby.tablespaces import own_folder, remove_links
+from threefold.features.standby.standby_runner import StandbyPlace, StandbyRunner
+from threefold.features.standby.standby_tablespaces import own_folder, remove_links
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account, major_of

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
 
-from threefold.features.undo.results import AuditEntry
+from threefold.features.undo.records_results import AuditEntry
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
 

@@ -13,8 +13,8 @@ from typing import Final
 
 from threefold.features.undo.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.features.undo.row_pairs import RowPairs, address, parse_tid, split_address, tid_text
-from threefold.features.undo.session import Session
 from threefold.features.undo.tables import ForeignKey, Heap, Table
+from threefold.features.undo.undo_session import Session
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import Progress
 

@@ -9,7 +9,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.features.crm_plugin import installed_crm
 from threefold.features.undo.audit_trail import AuditTrail
-from threefold.features.undo.session import LiveDatabase, RoleLogin
+from threefold.features.undo.undo_session import LiveDatabase, RoleLogin
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.settings.components import Components, active_site_reader

@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from threefold.features.undo.catalog import files_of
+from threefold.features.undo.application_rules import ApplicationRules
+from threefold.features.undo.catalog_reader import files_of
 from threefold.features.undo.log.file_names import changed_rows
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
-from threefold.features.undo.past.copy import Login
+from threefold.features.undo.past.past_copy import Login
 from threefold.features.undo.past.provider import Past, Stored
-from threefold.features.undo.results import LoggedChange, TableCounts
-from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import Session
-from threefold.features.undo.summary import summary_of_counts
+from threefold.features.undo.records_results import LoggedChange, TableCounts
 from threefold.features.undo.tables import Catalog, Heap, Table
+from threefold.features.undo.undo_session import Session
+from threefold.features.undo.undo_words import summary_of_counts
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.output.progress import Progress
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
-from threefold.features.undo.results import Outcome
+from threefold.features.undo.records_results import Outcome
 
 # What the transaction did to a row. Untouched rows are needed to count equal rows in a table without a key.
 UPDATED: Final = "u"

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.crm_plugin import installed_crm
+from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.live_database import audit_trail, live_database
 from threefold.features.undo.past.provider import Past
-from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.service import RecordsService
-from threefold.features.undo.session import RoleLogin, Session
+from threefold.features.undo.records_service import RecordsService
+from threefold.features.undo.undo_session import RoleLogin, Session
 from threefold.features.undo.write.transaction import Timeouts
 from threefold.kernel.errors import Refused
 from threefold.kernel.installation import CRM_INSTALL_HINT
@@ -22,7 +22,7 @@ from threefold.protect.files.wiring.referenced_sets import live_sets
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 
-_LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/folder.py creates a private folder
+_LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/past_folders.py creates a private folder
 _HAS_ERASURES: Final = """
     SELECT true FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_proc p ON pronamespace = n.oid
     WHERE nspname = 'crm' AND relname = 'erasures' AND proname = 'write_log'"""

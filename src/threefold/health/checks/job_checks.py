@@ -8,7 +8,7 @@ from functools import partial
 from math import isinf
 from typing import Any, Final, TypeVar
 
-from threefold.features.drill.reports.schedule import DrillSchedule
+from threefold.features.drill.reports.drill_schedule import DrillSchedule
 from threefold.health.facts.fact_cache import Cached, SlowFacts
 from threefold.health.facts.fact_table import (
     MAX_CLOCK_ERROR_S,

@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
-from threefold.features.failover.preflight import check_cluster_site
+from threefold.features.failover.failover_readiness import check_cluster_site
 from threefold.health.checks.context import Context
 from threefold.health.requirements import unattended
 from threefold.health.requirements.cluster_rules import judge_cluster, with_catch_up

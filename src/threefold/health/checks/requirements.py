@@ -9,7 +9,7 @@ from typing import Final
 
 from threefold.features.calls.calls_wiring import call_switch_of
 from threefold.features.failover.failover_checks import failover_readiness
-from threefold.features.failover.preflight import check_readiness
+from threefold.features.failover.failover_readiness import check_readiness
 from threefold.health.checks.context import Context
 from threefold.health.checks.site_stores import site_finding
 from threefold.health.requirements import unattended

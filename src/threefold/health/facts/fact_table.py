@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from math import inf
 from typing import Final
 
-from threefold.features.drill.reports.schedule import History
-from threefold.features.drill.reports.stored import StoredReports
+from threefold.features.drill.reports.drill_schedule import History
+from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.majority import QUORUM
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, find_notice

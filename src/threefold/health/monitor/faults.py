@@ -10,7 +10,7 @@ from datetime import datetime
 from math import isinf
 from typing import TYPE_CHECKING, Final
 
-from threefold.features.drill.reports.schedule import DrillSchedule
+from threefold.features.drill.reports.drill_schedule import DrillSchedule
 from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.judgement import Setup, missing_guard
 from threefold.health.rules.protection import Commits

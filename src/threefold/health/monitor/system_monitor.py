@@ -14,7 +14,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from threefold.features.drill.reports.schedule import DrillSchedule
+from threefold.features.drill.reports.drill_schedule import DrillSchedule
 from threefold.health.alerts.event_rules import View
 from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifier import Notifier, receiver_of

@@ -12,7 +12,7 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from threefold.features.drill.reports_wiring import schedule_of
-from threefold.features.failover.switching.steps import Switches
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.undo.alerts.beacon import read_state
 from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context

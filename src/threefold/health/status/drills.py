@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
-from threefold.features.drill.reports.schedule import DrillSchedule, Due, History
+from threefold.features.drill.reports.drill_schedule import DrillSchedule, Due, History
 from threefold.health.facts.fact_table import Drills
 from threefold.health.monitor.faults import of_drills, uses_drills
 from threefold.kernel.output.finding import Finding

@@ -7,9 +7,9 @@ from dataclasses import asdict, fields, replace
 from datetime import timedelta
 from typing import Any
 
-from threefold.features.drill.reports.schedule import day_of
+from threefold.features.drill.reports.drill_schedule import day_of
 from threefold.features.failover.states import SystemState, state_after
-from threefold.features.failover.switching.steps import Switch, Switches
+from threefold.features.failover.switching.switch_steps import Switch, Switches
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line
 from threefold.health.rules.protection import Assessment, Protection, state_of

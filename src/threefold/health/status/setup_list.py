@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.features.drill.reports.schedule import History, day_of
+from threefold.features.drill.reports.drill_schedule import History, day_of
 from threefold.features.failover.agent_beacon import SILENCE_S
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.checks.site_stores import site_finding, stores_at_site

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from threefold.features.failover.switching.steps import Switches
+from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.protection import GRAVEST, Assessment, Protection
 from threefold.health.status.collector import read_protection
 from threefold.health.status.system_status import ProtectionStatus, Sites

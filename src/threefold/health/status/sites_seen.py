@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import partial
 
 from threefold.features.failover.agent_beacon import AgentStatus, read_agent
-from threefold.features.failover.switching.steps import Active, Switches
+from threefold.features.failover.switching.switch_steps import Active, Switches
 from threefold.health.monitor.site_faults import of_standbys
 from threefold.health.status.outside_watch import sentinel_hosts
 from threefold.health.status.status_memory import StatusMemory

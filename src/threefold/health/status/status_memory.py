@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from threefold.features.failover import agent_beacon
-from threefold.features.failover.switching import steps
+from threefold.features.failover.switching import switch_steps
 from threefold.health.status.recent import RecentAnswers
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -48,7 +48,7 @@ class ChangeProbe:
         """A value that equals the previous one only if nothing has changed."""
         self._turn += 1
         name = list(stores)[self._turn % len(stores)]
-        absent = [steps.key_of(self.switches + 1, 0), *map(agent_beacon.key_of, self.sites)]
+        absent = [switch_steps.key_of(self.switches + 1, 0), *map(agent_beacon.key_of, self.sites)]
         present = [self.manifests[name]] if name in self.manifests else []
         beacons = [stores[name].read(key) for key in (damaged_pages.KEY, upgrade_notice.KEY)]
         answers = await asyncio.gather(*beacons, *(stores[name].read(key, length=1) for key in absent + present))

@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
-from threefold.features.drill.reports.schedule import day_of
-from threefold.features.drill.reports.wording import reservation
+from threefold.features.drill.reports.drill_schedule import day_of
+from threefold.features.drill.reports.report_words import reservation
 from threefold.health.rules.causes import ERASED
 from threefold.health.rules.files_condition import Cause, SetCondition, describe_left
 from threefold.health.rules.protection import Assessment, Protection, StoreSeen

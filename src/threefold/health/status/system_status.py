@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus
-from threefold.features.failover.switching.steps import Active, Switches
+from threefold.features.failover.switching.switch_steps import Active, Switches
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line, whole_backlog
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, StoreSeen

@@ -20,10 +20,10 @@ stores its succession.
 position to PostgreSQL. If a spool is configured, `spool_manager.py` and `spool_file.py` keep the WAL on the local disk
 while fewer than two stores answer.
 
-**A promotion by Patroni.** `postgres/hosts.py` finds the primary. `features/patroni/run.py` calls `catch_up_fence.py`,
-which checks the replica with `replica.py` and ends the log for the old primary. `admission.py` then keeps every DRaaS
-server from leading for that primary, by the rules of `storage/quorum/heirs.py`. `fenced_wait.py` writes the beacon
-meanwhile.
+**A promotion by Patroni.** `postgres/hosts.py` finds the primary. `features/patroni/catch_up.py` calls
+`catch_up_fence.py`, which checks the replica with `replica.py` and ends the log for the old primary. `admission.py`
+then keeps every DRaaS server from leading for that primary, by the rules of `storage/quorum/heirs.py`. `fenced_wait.py`
+writes the beacon meanwhile.
 
 **A store that was away, or is replaced.** `voters.py` fills the store with `fill.py`, except for the copies that
 `fill_later.py` expects to be on their way. `fill_documents.py` and

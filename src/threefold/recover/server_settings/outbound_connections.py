@@ -39,7 +39,7 @@ _SETTINGS: Final = ("archive_command", "archive_library", "primary_conninfo")  #
 
 # pg_subscription is shared by all databases; ALTER SUBSCRIPTION works only in a subscription's own. No session can open
 # a database whose DROP was interrupted (datconnlimit -2), and such a database has no subscriptions. `threefold source`
-# names its subscription after its publication (features/managed_database/databases.py).
+# names its subscription after its publication (features/managed_database/copy_databases.py).
 _DATABASES: Final = """\
 SELECT d.datname AS database, s.subname AS name, s.subslotname AS slot, s.subenabled AS enabled, \
 quote_ident(s.subname) AS quoted, quote_literal(s.subslotname) AS quoted_slot, \

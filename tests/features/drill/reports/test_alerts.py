@@ -11,8 +11,8 @@ from tests.support.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.support.monitoring.scraping import WAIT_S, answers, start
 from tests.support.sites.drill_reports import drill_result
 from tests.support.sites.protect_process import Site, site, until
+from threefold.features.drill.drill_result import DrillResult
 from threefold.features.drill.reports_wiring import archive_of
-from threefold.features.drill.result import DrillResult
 
 pytestmark = pytest.mark.slow
 

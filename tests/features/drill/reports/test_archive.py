@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.sites.drill_reports import Machine, drill_result
 from tests.support.waiting import pass_midnight
-from threefold.features.drill.reports.stored import StoredReports
-from threefold.features.drill.reports.verification import Selection, compare_with_stores, verify_files
+from threefold.features.drill.reports.report_verification import Selection, compare_with_stores, verify_files
+from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.kernel.errors import Unavailable
 from threefold.settings.components import open_parts
 from threefold.settings.sections.sections import load

@@ -9,8 +9,8 @@ from itertools import pairwise
 
 import pytest
 
-from threefold.features.drill.reports.schedule import DrillSchedule, History
-from threefold.features.drill.reports.summary import Link, Summary
+from threefold.features.drill.reports.drill_schedule import DrillSchedule, History
+from threefold.features.drill.reports.report_summary import Link, Summary
 
 START, DAY = datetime(2030, 1, 1, 2, tzinfo=UTC), timedelta(days=1)
 TWICE_A_YEAR = DrillSchedule(182 * DAY)

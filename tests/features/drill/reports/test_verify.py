@@ -19,7 +19,7 @@ from tests.support.service.command import Done, threefold, write_secret
 from tests.support.sites.drill_reports import MASTER, Machine, drill_result
 from threefold.features.drill.reports.archive import read_report, write_report
 from threefold.features.drill.reports.contents import write_files
-from threefold.features.drill.reports.files import FILE_NAMES, Signer, examine, public_keys_in
+from threefold.features.drill.reports.signed_files import FILE_NAMES, Signer, examine, public_keys_in
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring
 

@@ -11,7 +11,7 @@ from unittest.mock import patch
 from tests.system.simulation.leader import Leader
 from tests.system.simulation.protocol_faults.patching import patched
 from tests.system.simulation.switching import Agent
-from threefold.features.failover.switching.steps import Step, StepKind
+from threefold.features.failover.switching.switch_steps import Step, StepKind
 from threefold.kernel.errors import Fenced
 from threefold.storage.quorum import leader_change, read_procedure
 from threefold.storage.quorum.requests import Pause

@@ -1,1 +1,1 @@
-"""What an operator can start. Each module has `ACTIONS`, which registry.py lists."""
+"""What an operator can start. Each module has `ACTIONS`, which all_actions.py lists."""

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from threefold.features.console.jobs.record import Job
-from threefold.features.console.visit import Visit
+from threefold.features.console.console_visit import Visit
+from threefold.features.console.jobs.job_record import Job
 from threefold.kernel.errors import ThreefoldError
 
 Fields = Mapping[str, str]

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.console_visit import Visit
 from threefold.features.console.next_action import GO_ON
-from threefold.features.console.visit import Visit
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.status.system_status import ProtectionStatus

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.console.actions.action import Action, Fields, Preview
-from threefold.features.console.jobs.record import Job, command_text
+from threefold.features.console.console_visit import Visit
+from threefold.features.console.jobs.job_record import Job, command_text
 from threefold.features.console.planned_recovery import (
     HistoryField,
     plan_recovery,
@@ -26,7 +27,6 @@ from threefold.features.console.planned_recovery import (
     target_text,
     target_words,
 )
-from threefold.features.console.visit import Visit
 from threefold.features.failover.switch_host import why_no_primary_here
 from threefold.host.init.own_folders import own_parent
 from threefold.host.init.service_state import production_dir, service_state_dir

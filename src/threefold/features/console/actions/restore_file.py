@@ -13,7 +13,7 @@ from typing import Final
 from threefold.features.console import restored_files
 from threefold.features.console.actions.action import Action, Fields, Preview
 from threefold.features.console.catalogues import catalogues_of, path_of
-from threefold.features.console.visit import Visit
+from threefold.features.console.console_visit import Visit
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.output.words import duration, exact_duration, plural, size
 from threefold.kernel.parsing.time_text import read_moment

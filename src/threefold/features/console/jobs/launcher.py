@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from threefold.features.console.jobs.record import CANCEL, ID, LOG, SETTLE, Job, load_job
+from threefold.features.console.jobs.job_record import CANCEL, ID, LOG, SETTLE, Job, load_job
 from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.process.child_process import python_command, start_child

@@ -18,7 +18,7 @@ from typing import Final
 
 import psutil
 
-from threefold.features.console.jobs.record import LOG, OUTPUT, SETTLE, End, Job, State, command_line, load_job
+from threefold.features.console.jobs.job_record import LOG, OUTPUT, SETTLE, End, Job, State, command_line, load_job
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.output.words import first_line
 from threefold.kernel.process.child_process import python_command, start_child
@@ -100,7 +100,7 @@ def _wait_for_end(process: psutil.Process, timeout_s: float | None) -> bool:
 
 def _clean_up(job: Job) -> str:
     """Returns the reason if it fails."""
-    from threefold.features.console.actions.registry import ACTIONS  # noqa: PLC0415 - a slow import, which success does not need
+    from threefold.features.console.actions.all_actions import ACTIONS  # noqa: PLC0415 - a slow import, which success does not need
 
     action = ACTIONS.get(job.action)
     try:

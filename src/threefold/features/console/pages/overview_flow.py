@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from threefold.features.console.console_words import store_words
 from threefold.features.console.next_action import receives_changes
-from threefold.features.console.words import store_words
 from threefold.features.failover import failover_health
 from threefold.features.failover.agent_beacon import SILENCE_S
 from threefold.health.rules.protection import GRAVEST, Protection, state_of

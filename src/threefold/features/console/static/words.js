@@ -1,4 +1,4 @@
-// Fills "Words on this page" when it is opened, with those terms of words.py that the page has at that moment.
+// Fills "Words on this page" when it is opened, with those terms of console_words.py that the page has at that moment.
 (() => {
   "use strict";
   const words = document.querySelector("[data-words]");

@@ -15,12 +15,12 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
+from threefold.features.drill.drill_result import DrillResult
 from threefold.features.drill.reports.chain import fork_warning
-from threefold.features.drill.reports.files import FILE_NAMES, Files, Signer, examine
-from threefold.features.drill.reports.schedule import DrillSchedule, Due, History, day_of
-from threefold.features.drill.reports.stored import Listing, StoredReports
-from threefold.features.drill.reports.summary import Summary, in_order, number_of
-from threefold.features.drill.result import DrillResult
+from threefold.features.drill.reports.drill_schedule import DrillSchedule, Due, History, day_of
+from threefold.features.drill.reports.report_summary import Summary, in_order, number_of
+from threefold.features.drill.reports.signed_files import FILE_NAMES, Files, Signer, examine
+from threefold.features.drill.reports.stored_reports import Listing, StoredReports
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from threefold.features.drill.reports.files import Examined
-from threefold.features.drill.reports.summary import Summary, chain_ends, in_order, number_of
+from threefold.features.drill.reports.report_summary import Summary, chain_ends, in_order, number_of
+from threefold.features.drill.reports.signed_files import Examined
 
 
 @dataclass(frozen=True, slots=True)

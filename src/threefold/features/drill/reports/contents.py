@@ -13,10 +13,10 @@ from typing import Final
 
 from threefold.features.drill.costs import comparison
 from threefold.features.drill.criteria import CRITERIA
-from threefold.features.drill.reports.files import FORMAT, HTML, JSON, PDF, SUMS, Files, Signer, signed_files
-from threefold.features.drill.reports.summary import Link, Summary, chain_ends, report_name
-from threefold.features.drill.reports.wording import UNKNOWN, moment, money, number, seconds, trend
-from threefold.features.drill.result import Check, DrillResult, Timing, Write
+from threefold.features.drill.drill_result import Check, DrillResult, Timing, Write
+from threefold.features.drill.reports.report_summary import Link, Summary, chain_ends, report_name
+from threefold.features.drill.reports.report_words import UNKNOWN, moment, money, number, seconds, trend
+from threefold.features.drill.reports.signed_files import FORMAT, HTML, JSON, PDF, SUMS, Files, Signer, signed_files
 from threefold.kernel.output.words import size
 from threefold.recover.estimate.estimate import rates_sentences, sizes_text
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table

@@ -9,7 +9,7 @@ the beacons of the leader and of other monitors. last_reply.py turns an old repl
 (monitor_report.py). sentinel.py is a monitor that only publishes its report. monitor.py lets the monitor of a healthy
 system send fewer requests.
 
-The second half concludes. detector.py combines the reports of all monitors into an observation (observation.py),
-measuring silence with detector.py and phi_accrual.py. diagnosis_rules.py turns that into a diagnosis (diagnosis.py),
-and observation.py lists its grounds for the operator.
+The second half concludes. site_detector.py combines the reports of all monitors into an observation
+(site_observation.py), measuring silence with site_detector.py and phi_accrual.py. diagnosis_rules.py turns that into a
+diagnosis (diagnosis.py), and site_observation.py lists its grounds for the operator.
 """

@@ -1,6 +1,6 @@
 """The last reply of one monitored aspect (host, process, SQL, write), or silence if that reply is too old. Pure.
 
-Silence is measured by the age of the last definite reply, in awake time (detector.py), and not by the timeout of
+Silence is measured by the age of the last definite reply, in awake time (site_detector.py), and not by the timeout of
 a request. Requests overlap, and a process that was suspended finds expired timeouts and arrived replies together when
 it resumes, in no defined order.
 """

@@ -23,7 +23,6 @@ from types import TracebackType
 from typing import Final, Self
 
 from threefold.features.failover.detection import monitor_report
-from threefold.features.failover.detection.detector import AwakeClock, SiteDetector
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor_report import (
@@ -36,6 +35,7 @@ from threefold.features.failover.detection.monitor_report import (
 )
 from threefold.features.failover.detection.monitoring_session import ServerState
 from threefold.features.failover.detection.postgres_monitor import WRITE_INTERVAL_S, PostgresMonitor, SiteMonitor
+from threefold.features.failover.detection.site_detector import AwakeClock, SiteDetector
 from threefold.features.failover.detection.store_monitor import StoreMonitor
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring

@@ -33,7 +33,7 @@ Special cases:
 - *No history yet.* The detector starts with the assumption that signals come at the agreed period and that one in
   twenty is lost. Observed intervals soon outweigh it.
 
-All times are awake times (detector.py). The history is bounded, and a call takes a few microseconds.
+All times are awake times (site_detector.py). The history is bounded, and a call takes a few microseconds.
 """
 
 from __future__ import annotations

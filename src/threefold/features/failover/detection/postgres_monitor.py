@@ -16,7 +16,7 @@ The probes, their interval, and their cost for the monitored server:
   it waits for, which distinguishes unavailable stores from a failing disk.
 - *The disk space*, if the data directory is on this machine.
 
-All durations are measured in awake time (detector.py).
+All durations are measured in awake time (site_detector.py).
 """
 
 from __future__ import annotations

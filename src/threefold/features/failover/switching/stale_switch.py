@@ -4,8 +4,8 @@ An agent may order a switch automatically and die before ``promoting``. While th
 claims an epoch, so the commits of a recovered primary would hang until an operator abandons the switch. The DRaaS
 server that waits to lead for that primary therefore abandons it.
 
-Safety does not depend on this. ``abandoned`` and ``promoting`` compete for one key (steps.py). If the switch has fenced
-the log already, the DRaaS server checks whether the primary can continue it.
+Safety does not depend on this. ``abandoned`` and ``promoting`` compete for one key (switch_steps.py). If the switch has
+fenced the log already, the DRaaS server checks whether the primary can continue it.
 
 A switch that an operator ordered is never abandoned here: restoring a cold site may take an hour without a sign of
 life.
@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from threefold.features.failover.agent_beacon import BeaconWatch, read_agent
-from threefold.features.failover.switching.journal import SwitchJournal
-from threefold.features.failover.switching.steps import StepKind, Switch, is_automatic
+from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.features.failover.switching.switch_steps import StepKind, Switch, is_automatic
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError

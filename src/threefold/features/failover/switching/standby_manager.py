@@ -11,14 +11,14 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
-from threefold.features.failover.policy import StandbyReadiness
+from threefold.features.failover.failover_policy import StandbyReadiness
 from threefold.features.failover.switching.site_files import SiteFiles
-from threefold.features.standby.feed import ForeignCopy, PgWal
+from threefold.features.standby.log_feeder import ForeignCopy, PgWal
 from threefold.features.standby.machine_fit import machine_faults
 from threefold.features.standby.position import StandbyPosition
-from threefold.features.standby.promotion import Promotion
-from threefold.features.standby.replay import NotReplaying, RepeatsCopy, ReplayFails
+from threefold.features.standby.replay_watch import NotReplaying, RepeatsCopy, ReplayFails
 from threefold.features.standby.settings_follower import NewerSettings
+from threefold.features.standby.standby_promotion import Promotion
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable

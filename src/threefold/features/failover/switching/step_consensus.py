@@ -35,7 +35,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold.features.failover.switching.steps import Step, Switch, Switches, check_order, decode, key_of
+from threefold.features.failover.switching.switch_steps import Step, Switch, Switches, check_order, decode, key_of
 from threefold.kernel.crypto.keys import Keyring, outdated_key_file
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.storage.quorum.announcements import find_announcement

@@ -30,10 +30,10 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from threefold.features.failover.switching.copy_id import is_promoted_copy, mark_copy
-from threefold.features.failover.switching.journal import SwitchJournal
 from threefold.features.failover.switching.site_files import FilesIncomplete, FilesLacking, SiteFiles, confirming_agents
-from threefold.features.failover.switching.steps import StepKind, Switch
+from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_request import copy_elsewhere
+from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced, NotFound, ThreefoldError, Unavailable
@@ -118,7 +118,7 @@ async def set_fence(
 
 
 class StandbyCopy(Protocol):
-    """The methods of the standby (standby/promotion.py) that a switch needs."""
+    """The methods of the standby (features/standby/standby_promotion.py) that a switch needs."""
 
     @property
     def differences(self) -> list[str]:

@@ -21,7 +21,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.steps import Active, StepKind, Switch, is_automatic
+from threefold.features.failover.switching.switch_steps import Active, StepKind, Switch, is_automatic
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.words import duration, size

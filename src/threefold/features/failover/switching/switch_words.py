@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.steps import StepKind, Switch
 from threefold.features.failover.switching.switch_request import SwitchRequest
+from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.kernel.output.words import duration
 from threefold.recover.machine.lacks import LACKS
 

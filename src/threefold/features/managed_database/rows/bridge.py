@@ -19,16 +19,16 @@ from typing import Final
 
 import psycopg
 
-from threefold.features.managed_database import catalog, state
-from threefold.features.managed_database.catalog import Column, Table
+from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.rows.changes import Batch, ChangeTarget, peek, target_of
+from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.pgoutput import RowChange, SentColumn, SentCommit, SentTable
+from threefold.features.managed_database.rows.slot_changes import Batch, ChangeTarget, peek, target_of
 from threefold.features.managed_database.schema import enums
 from threefold.features.managed_database.schema.columns import add_column
 from threefold.features.managed_database.schema.renames import rename_table
-from threefold.features.managed_database.session import Session, is_transient, on_copy, on_source
-from threefold.features.managed_database.state import TrackedTable
+from threefold.features.managed_database.source_session import Session, is_transient, on_copy, on_source
+from threefold.features.managed_database.table_catalog import Column, Table
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import identifier, literal
 
@@ -40,11 +40,11 @@ async def reshape(source: Session, copy: Session, config: SourceConfig, table: T
 
     A statement that fails is skipped.
     """
-    local = await catalog.table(copy, config, table.local_oid)
+    local = await table_catalog.table(copy, config, table.local_oid)
     if local is None:
         return False
     renamed = await rename_table(copy, local.oid, sent.schema, sent.name)
-    visible = await catalog.table(source, config, sent.oid)
+    visible = await table_catalog.table(source, config, sent.oid)
     known = {each.name: each for each in visible.columns} if visible else {}
     types = {each.name: await _type_name(source, copy, each) for each in sent.columns}
     root = await copy.value(f"SELECT coalesce(pg_partition_root({local.oid}), {local.oid}::regclass)::text")
@@ -107,9 +107,9 @@ async def apply_next(config: SourceConfig, database: str, slot: str, origin: str
         await enums.update(copy, config, await enums.read(source, config))
         await copy.rows(f"SELECT pg_replication_origin_session_setup({literal(origin)})")
         applied = await copy.value("SELECT coalesce(pg_replication_origin_session_progress(true), '0/0')::text")
-        await state.wait_for_stores(copy)
+        await copy_state.wait_for_stores(copy)
         await _confirm(source, slot, Lsn.parse(applied))
-        bridge = _Bridge(source, copy, config, {each.source_oid: each for each in await state.tables(copy)})
+        bridge = _Bridge(source, copy, config, {each.source_oid: each for each in await copy_state.tables(copy)})
         end = Lsn.parse(applied)
         await copy.rows("BEGIN")
         async for message in peek(stream, slot, config.publication, limit=_MIN_MESSAGES):
@@ -121,7 +121,7 @@ async def apply_next(config: SourceConfig, database: str, slot: str, origin: str
         await copy.rows("SELECT pg_current_xact_id(); SET client_connection_check_interval = 0")
         # One query: after the first statement, a rollback by the death of this process would also move the position.
         await copy.rows(f"SELECT pg_replication_origin_xact_setup('{end}', now()); COMMIT")
-        await state.wait_for_stores(copy)
+        await copy_state.wait_for_stores(copy)
         await copy.rows("SELECT pg_replication_origin_session_reset()")
 
 
@@ -140,7 +140,7 @@ class _Bridge:
     """
 
     def __init__(
-        self, source: Session, copy: Session, config: SourceConfig, tracked: dict[int, state.TrackedTable]
+        self, source: Session, copy: Session, config: SourceConfig, tracked: dict[int, copy_state.TrackedTable]
     ) -> None:
         self._source = source
         self._copy = copy
@@ -227,7 +227,7 @@ class _Bridge:
         query = f"SELECT contype = 'p' FROM pg_constraint WHERE conrelid = {oid} AND conname = {literal(name)}"
         return bool(await self._copy.value(query))
 
-    async def _mark(self, table: state.TrackedTable) -> None:
+    async def _mark(self, table: copy_state.TrackedTable) -> None:
         """Mark a table as changed by a migration, so that its rows are compared, and the schema as outdated."""
-        await state.mark_pending(self._copy, table.local_oid, state.MIGRATED)
-        await state.update(self._copy, fingerprint="")
+        await copy_state.mark_pending(self._copy, table.local_oid, copy_state.MIGRATED)
+        await copy_state.update(self._copy, fingerprint="")

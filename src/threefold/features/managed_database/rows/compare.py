@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final
 
+from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.pgoutput import RowChange, SentTable, Values
-from threefold.features.managed_database.rows.snapshot import SourceSnapshot, TableChanging, locked
-from threefold.features.managed_database.session import Session
-from threefold.features.managed_database.state import TrackedTable
+from threefold.features.managed_database.rows.source_snapshot import SourceSnapshot, TableChanging, locked
+from threefold.features.managed_database.source_session import Session
 from threefold.features.managed_database.subscription import Subscription
 from threefold.kernel.output.sql_text import identifier
 

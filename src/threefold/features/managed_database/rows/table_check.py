@@ -15,13 +15,13 @@ from typing import Final
 
 import psycopg
 
-from threefold.features.managed_database import state
+from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.rows.changes import Batch, ChangeTarget, target_of
+from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.compare import TableComparison, comparing
-from threefold.features.managed_database.rows.snapshot import SourceSnapshot, TableChanging, source_snapshot
-from threefold.features.managed_database.session import Session, is_transient, message_of
-from threefold.features.managed_database.state import TrackedTable
+from threefold.features.managed_database.rows.slot_changes import Batch, ChangeTarget, target_of
+from threefold.features.managed_database.rows.source_snapshot import SourceSnapshot, TableChanging, source_snapshot
+from threefold.features.managed_database.source_session import Session, is_transient, message_of
 from threefold.features.managed_database.subscription import Subscription, catch_up, slot_status
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.progress import Progress
@@ -71,14 +71,16 @@ async def load_table(
         if indexed := [identifier(each) for each in equality if each in names]:
             await copy.attempt(f"CREATE INDEX ON {_STAGE} ({', '.join(indexed)})")
         await copy.rows(f"ANALYZE {_STAGE}")
-        if await copy.attempt(f"LOCK ONLY {table.name} IN EXCLUSIVE MODE") or not await state.is_unchanged(copy, table):
+        if await copy.attempt(f"LOCK ONLY {table.name} IN EXCLUSIVE MODE") or not await copy_state.is_unchanged(
+            copy, table
+        ):
             raise TableChanging
         await _replay(snapshot, copy, subscription, table, ChangeTarget(_STAGE, equality), names)
         unvalidated = await copy.rows(_UNVALIDATED.format(oid=table.local_oid))
         await copy.rows(";".join(each.remove for each in unvalidated))
         await _replace_rows(copy, table.name, columns)
         await copy.rows(";".join(each.restore for each in unvalidated + domains))
-        await state.mark_equal(copy, table)
+        await copy_state.mark_equal(copy, table)
 
 
 async def _transfer(source: Session, query: str, copy: Session, advance: Callable[[int], None]) -> None:
@@ -170,7 +172,7 @@ class TableCheck:
 
         Tables that need a load come first, then the other pending ones, and then those whose regular comparison is due.
         """
-        tables = [each for each in await state.tables(self.copy) if each.copied]
+        tables = [each for each in await copy_state.tables(self.copy) if each.copied]
         self.errors = {
             e.local_oid: self.errors[e.local_oid] for e in tables if e.pending and e.local_oid in self.errors
         }
@@ -178,8 +180,10 @@ class TableCheck:
         tables = [each for each in tables if each.local_oid in subscribed]
         tables.sort(key=lambda each: self._tried_at.get(each.local_oid, 0.0))
         return bool(
-            await self._load([each for each in tables if each.pending in {state.NOT_LOADED, state.DIFFERS}])
-            or await self.compare([each for each in tables if each.pending in {state.MIGRATED, state.UNVERIFIED}])
+            await self._load([each for each in tables if each.pending in {copy_state.NOT_LOADED, copy_state.DIFFERS}])
+            or await self.compare(
+                [each for each in tables if each.pending in {copy_state.MIGRATED, copy_state.UNVERIFIED}]
+            )
             or await self.compare([each for each in tables if not each.pending and self._is_due(each)])
         )
 
@@ -204,13 +208,13 @@ class TableCheck:
 
         Returns False, and saves nothing, if the table has become pending again since it was read.
         """
-        if not await state.is_unchanged(self.copy, table):
+        if not await copy_state.is_unchanged(self.copy, table):
             return False
         if result.equal:
-            await state.mark_equal(self.copy, table)
+            await copy_state.mark_equal(self.copy, table)
             return True
-        await state.mark_pending(self.copy, table.local_oid, state.DIFFERS)
-        if table.pending in {"", state.UNVERIFIED}:
+        await copy_state.mark_pending(self.copy, table.local_oid, copy_state.DIFFERS)
+        if table.pending in {"", copy_state.UNVERIFIED}:
             self.on_difference()
             counts = {"source_rows": result.source_rows, "copy_rows": result.copy_rows}
             self.report(

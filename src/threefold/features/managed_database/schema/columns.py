@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from threefold.features.managed_database.catalog import Column, Table
+from threefold.features.managed_database.table_catalog import Column, Table
 from threefold.kernel.output.sql_text import identifier, literal
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.managed_database.config import STATE_SCHEMA, SourceConfig
-from threefold.features.managed_database.session import APPLICATION, Session, yielding
+from threefold.features.managed_database.source_session import APPLICATION, Session, yielding
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.conninfo import checked_conninfo

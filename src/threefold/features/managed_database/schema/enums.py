@@ -1,11 +1,11 @@
-"""Adds and renames the labels of enums in place. `objects.py` replaces an enum after any other change."""
+"""Adds and renames the labels of enums in place. `schema_pass.py` replaces an enum after any other change."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.session import Session
+from threefold.features.managed_database.source_session import Session
 from threefold.kernel.output.sql_text import literal
 
 

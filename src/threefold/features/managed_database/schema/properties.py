@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from importlib.resources import files
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.session import Session
+from threefold.features.managed_database.source_session import Session
 from threefold.kernel.output.sql_text import literal
 
 

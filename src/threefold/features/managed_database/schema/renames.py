@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from threefold.features.managed_database import catalog, state
-from threefold.features.managed_database.catalog import Table
+from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.session import Session
+from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.table_catalog import Table
 from threefold.kernel.output.sql_text import identifier, literal
 
 
@@ -21,9 +21,9 @@ async def rename_all(copy: Session, config: SourceConfig, source_tables: list[Ta
     """
     by_oid = {each.oid: each for each in source_tables}
     names = {each.name for each in source_tables}
-    local = {each.oid: each for each in await catalog.tables(copy, config)}
+    local = {each.oid: each for each in await table_catalog.tables(copy, config)}
     async with copy.transaction():
-        for table in await state.tables(copy):
+        for table in await copy_state.tables(copy):
             have, want = local.get(table.local_oid), by_oid.get(table.source_oid)
             if have and want:
                 if have.name != want.name:

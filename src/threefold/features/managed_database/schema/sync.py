@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from threefold.features.managed_database import catalog, state
-from threefold.features.managed_database.catalog import Table
+from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.schema import enums, properties
 from threefold.features.managed_database.schema.dump import dump_copy, dump_source
-from threefold.features.managed_database.schema.objects import Equivalents, SchemaPass, SourceSchema
 from threefold.features.managed_database.schema.renames import rename_all
-from threefold.features.managed_database.session import Session
+from threefold.features.managed_database.schema.schema_pass import Equivalents, SchemaPass, SourceSchema
+from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.table_catalog import Table
 from threefold.kernel.output.sql_text import literal
 from threefold.kernel.report import Report
 
@@ -49,8 +49,8 @@ class SchemaSync:
     async def read(self) -> SourceSchema | None:
         """Read the source's whole schema, or return None if it has changed during the reading."""
         source, config = self.source, self.config
-        fingerprint = await catalog.fingerprint(source, config)
-        tables = await catalog.tables(source, config)
+        fingerprint = await table_catalog.fingerprint(source, config)
+        tables = await table_catalog.tables(source, config)
         unreadable = [each for each in tables if not each.readable]
         entries = await dump_source(source, self.pg_dump, config, [each.name for each in unreadable])
         omitted = await omitted_extensions(source, self.copy, config)
@@ -62,7 +62,7 @@ class SchemaSync:
             await enums.read(source, config),
             dict(await source.rows(_EXPRESSIONS)),
         )
-        return schema if fingerprint == await catalog.fingerprint(source, config) else None
+        return schema if fingerprint == await table_catalog.fingerprint(source, config) else None
 
     async def apply(self, schema: SourceSchema, copied: set[int]) -> SchemaFailure:
         """Change the copy until it has this schema, and return the first statement that still fails, if any.
@@ -95,7 +95,7 @@ class SchemaSync:
             schema_pass = SchemaPass(self.copy, self.config, schema, have, equivalents)
             await schema_pass.run()
             await self._track(schema.tables, copied)
-            await state.update(self.copy, equivalents=equivalents.stored)
+            await copy_state.update(self.copy, equivalents=equivalents.stored)
         return schema_pass
 
     async def _track(self, tables: list[Table], copied: set[int]) -> None:
@@ -103,8 +103,8 @@ class SchemaSync:
 
         The records and the unapplied changes of tables that are gone are deleted.
         """
-        local = {each.name: each for each in await catalog.tables(self.copy, self.config)}
-        tracked = {each.source_oid: each for each in await state.tables(self.copy)}
+        local = {each.name: each for each in await table_catalog.tables(self.copy, self.config)}
+        tracked = {each.source_oid: each for each in await copy_state.tables(self.copy)}
         present = [each for each in tables if each.name in local]
         gone = f"source_oid <> ALL ('{{{','.join(str(each.oid) for each in present)}}}'::oid[])"
         statements = [f"DELETE FROM threefold_source.{name} WHERE {gone}" for name in ("tables", "unapplied")]
@@ -113,7 +113,7 @@ class SchemaSync:
         await self.copy.rows(";".join(statements))
 
 
-def _tracking(table: Table, local: Table, before: state.TrackedTable | None, *, copied: bool) -> list[str]:
+def _tracking(table: Table, local: Table, before: copy_state.TrackedTable | None, *, copied: bool) -> list[str]:
     """Return the statement that records a source's table with its ``local`` one, or none if the record is unchanged.
 
     A table that is new, or newly copied, has to be loaded. One that a migration may have changed has to be compared.
@@ -126,9 +126,9 @@ def _tracking(table: Table, local: Table, before: state.TrackedTable | None, *, 
     if not copied:
         pending = ""
     elif before is None or not before.copied or before.local_oid != local.oid:
-        pending = state.NOT_LOADED
-    elif before.pending in {"", state.UNVERIFIED} and table.migrated_since(before.shape, before.storage):
-        pending = state.MIGRATED
+        pending = copy_state.NOT_LOADED
+    elif before.pending in {"", copy_state.UNVERIFIED} and table.migrated_since(before.shape, before.storage):
+        pending = copy_state.MIGRATED
     else:
         pending = before.pending
     storage = f"ARRAY[{', '.join(map(literal, table.storage))}]"

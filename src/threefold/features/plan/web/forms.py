@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.features.plan.call_rules import CallOrder
-from threefold.features.plan.timeline import Entry, Ids, Incident
+from threefold.features.plan.incident_timeline import Entry, Ids, Incident
 from threefold.kernel.errors import BadInput
 
 MAX_TEXT: Final = 10_000

@@ -10,13 +10,13 @@ from typing import Final
 from starlette.responses import JSONResponse, Response
 
 from threefold.features.calls.switch_record import CallStatus
-from threefold.features.plan import documents
-from threefold.features.plan.copies import PlanCopy
-from threefold.features.plan.overview import Overview
+from threefold.features.plan import plan_documents
+from threefold.features.plan.incident_timeline import Entry
+from threefold.features.plan.plan_copies import PlanCopy
+from threefold.features.plan.plan_overview import Overview
 from threefold.features.plan.site import PlanSite
-from threefold.features.plan.timeline import Entry
 from threefold.features.plan.web import forms
-from threefold.features.plan.web.visit import PlanVisit
+from threefold.features.plan.web.plan_visit import PlanVisit
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.ui.printing.document import Document
 
@@ -31,13 +31,13 @@ async def _plan(visit: PlanVisit) -> Response:
     if overview.shown is None:
         return visit.page("no_plan", overview)
     copy, measured = _chosen_copy(visit, overview), await visit.site.deps.findings.get()
-    document = documents.plan_document(copy, measured)
+    document = plan_documents.plan_document(copy, measured)
     return visit.page("plan", overview, copy=copy, document=document, measured=measured)
 
 
 async def _plan_pdf(visit: PlanVisit) -> Response:
     copy = _chosen_copy(visit, visit.site.overview())
-    return await _pdf(documents.plan_document(copy, await visit.site.deps.findings.get()), "plan.pdf")
+    return await _pdf(plan_documents.plan_document(copy, await visit.site.deps.findings.get()), "plan.pdf")
 
 
 async def _status(visit: PlanVisit) -> Response:
@@ -49,7 +49,7 @@ async def _incidents(
     visit: PlanVisit, error: ThreefoldError | None = None, sent: forms.Fields | None = None
 ) -> Response:
     overview = visit.site.overview()
-    return visit.page("incidents", overview, error, sent, scenarios=documents.scenarios_of(overview.plan))
+    return visit.page("incidents", overview, error, sent, scenarios=plan_documents.scenarios_of(overview.plan))
 
 
 async def _incident(
@@ -59,12 +59,12 @@ async def _incident(
     overview = site.overview()
     incident = overview.incident(visit.request.path_params["id"])
     saved = next((each for each in incident.entries if each.id == visit.request.query_params.get("saved")), None)
-    summary = documents.summary_of(overview.plan, incident)
+    summary = plan_documents.summary_of(overview.plan, incident)
     context = {
         "incident": incident,
         "summary": summary,
-        "next_step": documents.next_step(summary),
-        "scripts": documents.scripts_of(overview.plan, incident),
+        "next_step": plan_documents.next_step(summary),
+        "scripts": plan_documents.scripts_of(overview.plan, incident),
         "call_status": await _call_status(site),
         "saved": saved,
     }
@@ -74,14 +74,14 @@ async def _incident(
 async def _incident_pdf(visit: PlanVisit) -> Response:
     overview = visit.site.overview()
     return await _pdf(
-        documents.incident_document(overview, overview.incident(visit.request.path_params["id"])), "incident.pdf"
+        plan_documents.incident_document(overview, overview.incident(visit.request.path_params["id"])), "incident.pdf"
     )
 
 
 async def _open_incident(visit: PlanVisit) -> Response:
     site, fields = visit.site, await visit.fields()
     try:
-        scenarios = documents.scenarios_of(site.overview().plan)
+        scenarios = plan_documents.scenarios_of(site.overview().plan)
         return await _save(visit, forms.opening(fields, scenarios, site.ids, site.deps.clock.now()))
     except ThreefoldError as error:
         return await _incidents(visit, error, fields)

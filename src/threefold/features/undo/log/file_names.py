@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.features.undo.results import TableCounts
+from threefold.features.undo.records_results import TableCounts
 from threefold.postgres.wal.heap_counts import FIRST_USER_OID, CountedTransaction, FileCounts, SchemaSteps
 from threefold.postgres.wal.pg_class import ClassRow
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from threefold.features.undo.log.file_names import FileNames, NamedCounts, name_counts
 from threefold.features.undo.log.scanner import WINDOW_BYTES, LogScanner, full_xid
-from threefold.features.undo.results import ChangeSummary
-from threefold.features.undo.session import LiveDatabase, Session
+from threefold.features.undo.records_results import ChangeSummary
+from threefold.features.undo.undo_session import LiveDatabase, Session
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap import to_datetime

@@ -15,7 +15,7 @@ from typing import Final
 from threefold.features.undo.log.scanner import LogScanner
 from threefold.features.undo.log.server_names import ServerNames
 from threefold.features.undo.losses.tally import Fork, LossTally, fork_of_timelines, fork_of_wal
-from threefold.features.undo.session import LiveDatabase
+from threefold.features.undo.undo_session import LiveDatabase
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable

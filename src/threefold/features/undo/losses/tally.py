@@ -18,7 +18,7 @@ from typing import Final
 
 from threefold.features.undo.log.file_names import FileNames, changed_rows
 from threefold.features.undo.log.server_names import ServerNames
-from threefold.features.undo.results import TableCounts
+from threefold.features.undo.records_results import TableCounts
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.common_records import end_of_common_records
 from threefold.postgres.wal.heap import XidMark, precedes, to_datetime

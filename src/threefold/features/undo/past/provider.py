@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from threefold.features.undo.log.scanner import LogScanner
-from threefold.features.undo.past.copy import Login, PastCopy, SnapshotPending
-from threefold.features.undo.past.folder import create_folder, remove_abandoned
+from threefold.features.undo.past.past_copy import Login, PastCopy, SnapshotPending
+from threefold.features.undo.past.past_folders import create_folder, remove_abandoned
 from threefold.features.undo.tables import NotFetched
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring

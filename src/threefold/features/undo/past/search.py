@@ -14,11 +14,11 @@ from typing import Final
 
 from psycopg import errors
 
+from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.names import key_text
-from threefold.features.undo.results import Match
-from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import Session
+from threefold.features.undo.records_results import Match
 from threefold.features.undo.tables import INTEGERS, Column, Heap, Table, shortened
+from threefold.features.undo.undo_session import Session
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.sql_text import literal

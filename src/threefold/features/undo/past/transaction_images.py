@@ -13,15 +13,15 @@ from collections.abc import Mapping, Sequence
 from itertools import product
 from pathlib import Path
 
-from threefold.features.undo.catalog import read_catalog
+from threefold.features.undo.application_rules import ApplicationRules
+from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.images import WHOLE_RECOVERY_HINT, TableImages, read_heap, read_pairs, references_one_of
-from threefold.features.undo.keys import has_key
 from threefold.features.undo.log.scanner import LoggedTransaction
-from threefold.features.undo.past.copy import Login, PastCopy
+from threefold.features.undo.past.past_copy import Login, PastCopy
 from threefold.features.undo.row_pairs import RowPairs, pair_rows, split_address, tids_in
-from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import Session
 from threefold.features.undo.tables import Catalog, ForeignKey, Heap, Table
+from threefold.features.undo.typed_keys import has_key
+from threefold.features.undo.undo_session import Session
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal.heap_events import LockEvent

@@ -20,8 +20,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
-from threefold.features.undo.results import FileRow, FilesReport, FileState
-from threefold.features.undo.session import Session
+from threefold.features.undo.records_results import FileRow, FilesReport, FileState
+from threefold.features.undo.undo_session import Session
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.protect.applications.database_pattern import is_pattern, prefix_of

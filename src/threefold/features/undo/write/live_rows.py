@@ -13,12 +13,12 @@ from typing import Any, Final
 import psycopg
 from psycopg import errors
 
-from threefold.features.undo.catalog import constraint_columns
+from threefold.features.undo.catalog_reader import constraint_columns
 from threefold.features.undo.merge import DELETED, NO_COLUMNS, Columns, Obstacle
 from threefold.features.undo.names import key_text
-from threefold.features.undo.results import Outcome
-from threefold.features.undo.session import NeedsLogin, Session, error_text
+from threefold.features.undo.records_results import Outcome
 from threefold.features.undo.tables import ForeignKey, shortened
+from threefold.features.undo.undo_session import NeedsLogin, Session, error_text
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.stage import Batch, Stage, among
 from threefold.kernel.errors import ThreefoldError, Unavailable

@@ -27,9 +27,9 @@ from threefold.features.undo.merge import (
     Obstacle,
     TablePlan,
 )
-from threefold.features.undo.results import Outcome
-from threefold.features.undo.session import Session
+from threefold.features.undo.records_results import Outcome
 from threefold.features.undo.tables import ForeignKey, reachable
+from threefold.features.undo.undo_session import Session
 from threefold.features.undo.write import screening, statements
 from threefold.features.undo.write.live_rows import LiveRows, SuppressedError, old_values, references
 from threefold.features.undo.write.screening import Screen

@@ -28,7 +28,7 @@ from threefold.features.undo.merge import (
     by_columns,
     with_state,
 )
-from threefold.features.undo.results import Outcome
+from threefold.features.undo.records_results import Outcome
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives, old_values, references, related
 from threefold.features.undo.write.stage import Stage, among

@@ -7,8 +7,8 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
-from threefold.features.undo.session import LacksPrivileges, Session
 from threefold.features.undo.tables import Table
+from threefold.features.undo.undo_session import LacksPrivileges, Session
 from threefold.kernel.output.sql_text import identifier
 
 # Locking a row needs UPDATE, and so does the correction of a returned row.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 
 from threefold.features.undo.merge import Columns, Obstacle
-from threefold.features.undo.results import Outcome
+from threefold.features.undo.records_results import Outcome
 from threefold.features.undo.tables import ForeignKey, Table, Unique
 from threefold.features.undo.write.stage import Batch, Stage, among
 

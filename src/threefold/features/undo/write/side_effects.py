@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from typing import Final
 
 from threefold.features.undo.merge import AS_AFTER, NEWER, NO_COLUMNS, Columns, Obstacle, TablePlan, with_state
-from threefold.features.undo.results import Outcome
-from threefold.features.undo.session import Session
+from threefold.features.undo.records_results import Outcome
 from threefold.features.undo.tables import Table
+from threefold.features.undo.undo_session import Session
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.stage import Stage

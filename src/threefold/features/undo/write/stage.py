@@ -33,7 +33,7 @@ class Stage:
     unchosen: set[int] = field(default_factory=set)  # not written: `left_out`, erased, or `back`
     left_out: set[int] = field(default_factory=set)  # not chosen by the user, and not erased
     erased: set[int] = field(default_factory=set)
-    back: set[int] = field(default_factory=set)  # rows that are already as before (preparation.py)
+    back: set[int] = field(default_factory=set)  # rows that are already as before (write_preparation.py)
     gone: set[int] = field(default_factory=set)  # updated rows that were deleted since; another may get their key
     reassigned: dict[str, set[int]] = field(
         default_factory=dict

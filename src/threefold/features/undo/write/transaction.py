@@ -11,19 +11,19 @@ from typing import Final
 import psycopg
 from psycopg import errors
 
+from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.audit_trail import AuditFile
 from threefold.features.undo.merge import UPDATED
-from threefold.features.undo.results import AuditEntry, Author, Outcome, WriteReport
-from threefold.features.undo.rules import ApplicationRules
-from threefold.features.undo.session import NeedsLogin, Session, error_text
-from threefold.features.undo.summary import summary_of_write
-from threefold.features.undo.write.apply import MergeResult, merge
+from threefold.features.undo.records_results import AuditEntry, Author, Outcome, WriteReport
+from threefold.features.undo.undo_session import NeedsLogin, Session, error_text
+from threefold.features.undo.undo_words import summary_of_write
+from threefold.features.undo.write.advance_sequences import advance_sequences, sequence_notes
+from threefold.features.undo.write.apply_rule import MergeResult, merge
 from threefold.features.undo.write.gone_files import GoneFiles, Returned, references_before
 from threefold.features.undo.write.live_rows import LiveRows
-from threefold.features.undo.write.preparation import Prepared, Scope, prepare
-from threefold.features.undo.write.report import application_notes, left_out, table_report
-from threefold.features.undo.write.sequences import advance_sequences, sequence_notes
 from threefold.features.undo.write.side_effects import unplanned_notes
+from threefold.features.undo.write.write_preparation import Prepared, Scope, prepare
+from threefold.features.undo.write.write_report import application_notes, left_out, table_report
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 
 # The write is repeated after a deadlock, or when a row has moved to another partition during the wait for its lock.

@@ -29,10 +29,10 @@ from threefold.features.undo.merge import (
 )
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import Action, LiveRows, old_values, related
+from threefold.features.undo.write.row_writer import Writer
 from threefold.features.undo.write.side_effects import row_statistics
 from threefold.features.undo.write.stage import Batch, Stage
 from threefold.features.undo.write.trigger_source import inserts_into, written_columns
-from threefold.features.undo.write.writer import Writer
 
 _LOCK: Final = "NO KEY UPDATE"
 _SAMPLE_ROWS: Final = 50  # of each pattern of changed columns

@@ -1,6 +1,6 @@
 """Predicts the delay and the price of the chosen stores, and finds a better choice if either is high.
 
-It sends no request: store_trial.py measures, and features/cost/forecast.py has the prices' rules.
+It sends no request: store_trial.py measures, and features/cost/bill_forecast.py has the prices' rules.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from threefold.features.cost.forecast import Forecast, PlannedStore, Workload, forecast
+from threefold.features.cost.bill_forecast import Forecast, PlannedStore, Workload, forecast
 from threefold.features.cost.model import kept_days_of
 from threefold.features.cost.price_table import prices_of, providers_of
 from threefold.features.cost.prices import OWN, Prices

@@ -1,0 +1,102 @@
+"""The actions that recover an isolated copy, and that take a snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.console_visit import Visit
+from threefold.features.console.jobs.job_record import Job
+from threefold.features.console.planned_recovery import (
+    HistoryField,
+    plan_recovery,
+    read_target,
+    refusal_facts,
+    target_text,
+)
+from threefold.features.console.recovered_copies import HOST, Copy, copy_for, free_port
+from threefold.health.status.status_words import headline
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.output.words import duration, size
+from threefold.postgres.binaries import account
+from threefold.recover.before.first_questions import protected_server
+from threefold.recover.folder.destination import Destination
+from threefold.recover.machine.first_checks import check_access
+from threefold.storage.vault.chunk_store import Vault
+
+_TITLE = "Recover a copy"
+_SNAPSHOT_BYTES_PER_S = 50e6
+
+
+async def _prepare_copy(visit: Visit, fields: Fields) -> Preview:
+    copy, sets = copy_for(visit, fields["job"]), visit.system.settings.files
+    history = HistoryField(fields.get("history", ""))
+    try:
+        target = read_target(fields.get("to", ""), fields.get("zone", ""), visit.console.clock.now())
+        async with visit.system.parts() as parts:
+            planned = await plan_recovery(parts, target, history)
+        _check_folder(copy)
+        planned.check_room(copy.data)
+    except ThreefoldError as error:
+        return Preview(_TITLE, "", [], [], "", refusal=error, facts=refusal_facts(error) | history.facts)
+    port, to = await asyncio.to_thread(free_port, visit, copy), target_text(target)
+    return Preview(
+        _TITLE,
+        "Recover the copy",
+        ["recover", f"--to={to}", f"--into={copy.data}", "--start", f"--port={port}", "--isolated", *history.arguments],
+        happens=[
+            *planned.steps(copy.data),
+            f"start it on `{HOST}:{port}`, with its subscriptions, scheduled jobs and archiving disabled",
+            *[f"restore the files of that moment into `{copy.files}`"] * bool(sets),
+        ],
+        takes=planned.takes,
+        loses="Nothing. Production and the stores are not changed.",
+        warnings=planned.warnings,
+        fields={"to": to},
+        facts={"folder": str(copy.folder), **history.facts},
+        agreed=history.chosen,
+    )
+
+
+def _check_folder(copy: Copy) -> None:
+    try:
+        check_access(Destination(copy.data, {}), account())
+    except BadInput as error:
+        raise BadInput(error.message, hint="allow that with `chmod o+x`, or set another [console] folder") from None
+
+
+def _remove_unfinished(job: Job) -> None:
+    """A command with a result has recovered the database, and names the files that it lacks."""
+    if job.output().result is None:
+        Copy(Path(job.facts["folder"])).remove()
+
+
+async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
+    async with visit.system.parts() as parts:
+        vault, server = Vault(parts.stores, parts.keyring, parts.clock), protected_server(parts)
+        catalogue, report = await asyncio.gather(vault.catalogue(), server.last_report())
+    takes = f"About {duration(1e9 / _SNAPSHOT_BYTES_PER_S)} for each GB, by assumption: this is the first snapshot."
+    if catalogue.summaries:
+        last = catalogue.summaries[-1]
+        seconds = max((last.stopped - last.started).total_seconds(), 1)
+        takes = f"About {duration(round(seconds))}, like the last snapshot ({size(last.size)})."
+    cause = None if report and report.streaming else headline(await visit.system.status())
+    return Preview(
+        "Take a snapshot",
+        "Take the snapshot",
+        ["snapshot"],
+        happens=[
+            "read the database while it is in use, from the standby if there is one",
+            "send the data that the stores do not have yet",
+        ],
+        takes=takes,
+        loses="Nothing. The reading adds load to the database's server.",
+        refusal=Unavailable(f"a snapshot needs a working protection: {cause.text}", hint=cause.hint) if cause else None,
+    )
+
+
+ACTIONS = [
+    Action("recover", "/points", _prepare_copy, clean_up=_remove_unfinished),
+    Action("snapshot", "/points", _prepare_snapshot),
+]

@@ -1,0 +1,114 @@
+"""The preview of an action, and its start. The browser sends only fields: the console makes the command."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from starlette.responses import Response
+
+from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.all_actions import ACTIONS
+from threefold.features.console.console_visit import SYSTEM, Visit, route
+from threefold.features.console.jobs.job_record import ID, Job, command_text
+from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
+
+_OWN_FIELDS = ("job", "shown", "name", "consent")
+
+
+@dataclass(frozen=True, slots=True)
+class _Prepared:
+    action: Action
+    fields: Fields
+    preview: Preview
+    config: Path
+
+    @property
+    def command(self) -> str:
+        return command_text(list(self.preview.arguments), str(self.config))
+
+    @property
+    def digest(self) -> str:
+        """Of what the operator agrees to."""
+        agreed = self.command, self.preview.needs_name, self.preview.agreed
+        return hashlib.sha256(ascii(agreed).encode()).hexdigest()[:16]
+
+    @property
+    def hidden(self) -> Fields:
+        own = {name: value for name, value in self.fields.items() if name not in _OWN_FIELDS}
+        return {**own, **self.preview.fields, "job": self.fields["job"], "shown": self.digest}
+
+
+async def _preview(visit: Visit) -> Response:
+    fields = await visit.fields() | {"job": visit.console.clock.new_id()[:12]}
+    return _page(visit, await _prepare(visit, fields))
+
+
+async def _start(visit: Visit) -> Response:
+    """The form has the job's id, so a second click finds the job of the first."""
+    fields, jobs = await visit.fields(), visit.console.jobs
+    if not ID.fullmatch(job_id := fields.get("job", "")):
+        raise BadInput("the form is incomplete", hint="start the action from its preview")
+    if jobs.find(visit.system_name, job_id) is None:
+        prepared = await _prepare(visit, fields)
+        if jobs.find(visit.system_name, job_id) is None:
+            if prepared.preview.refusal:
+                return _page(visit, prepared, status=409)
+            if error := _objection(visit, prepared):
+                return _page(visit, prepared, error, 422)
+            jobs.start(_job(visit, prepared))
+    return visit.redirect(f"/jobs/{job_id}")
+
+
+async def _prepare(visit: Visit, fields: Fields) -> _Prepared:
+    action = ACTIONS.get(visit.request.path_params["action"])
+    if action is None:
+        raise NotFound("action not found", hint="check the address")
+    preview = await action.prepare(visit, fields)
+    if other := _running_in_group(visit, action):
+        busy = Refused(f"another job is running: {other.title}", hint="wait for its end; it is listed under Jobs")
+        preview = replace(preview, refusal=busy)
+    return _Prepared(action, fields, preview, visit.system.config.absolute())
+
+
+def _running_in_group(visit: Visit, action: Action) -> Job | None:
+    names = {each.name for each in ACTIONS.values() if (each.group or each.name) == (action.group or action.name)}
+    running = visit.console.jobs.running(visit.system_name)
+    return next((job for job in running if job.action in names and ACTIONS[job.action].blocks_group(job)), None)
+
+
+def _objection(visit: Visit, prepared: _Prepared) -> ThreefoldError | None:
+    if prepared.fields.get("shown") != prepared.digest:
+        return Refused("nothing was started: the situation has changed", hint="read the new preview below")
+    if prepared.preview.consent and not prepared.fields.get("consent"):
+        return BadInput("nothing was started: the possible loss is not accepted", hint="tick the box to accept it")
+    if prepared.preview.needs_name and prepared.fields.get("name", "").strip() != visit.system_name:
+        return BadInput("nothing was started: the name does not match", hint=f"type `{visit.system_name}`")
+    return None
+
+
+def _job(visit: Visit, prepared: _Prepared) -> Job:
+    preview, console = prepared.preview, visit.console
+    return Job(
+        console.jobs.folder_of(visit.system_name, prepared.fields["job"]),
+        prepared.action.name,
+        preview.title,
+        list(preview.arguments),
+        str(prepared.config),
+        visit.author,
+        console.clock.now().isoformat(),
+        preview.takes,
+        prepared.action.runs_to_end,
+        dict(preview.facts),
+    )
+
+
+def _page(visit: Visit, prepared: _Prepared, error: ThreefoldError | None = None, status: int = 200) -> Response:
+    return visit.page("preview.html", status, prepared=prepared, preview=prepared.preview, error=error)
+
+
+ROUTES = [
+    route(f"{SYSTEM}/actions/{{action}}", _preview),
+    route(f"{SYSTEM}/actions/{{action}}", _start, "POST"),
+]
