@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from threefold.features.drill.setup import CrmPart
     from threefold.features.plan.crm_source import CrmSource
     from threefold.features.undo.application_rules import ApplicationRules
-    from threefold.features.undo.undo_session import Session
+    from threefold.features.undo.undo_session import UndoSession
     from threefold.protect.applications.known_applications import Preset
     from threefold.settings.components import Components
 
@@ -48,7 +48,7 @@ class _Plugin:
 
         return INTERNAL_TABLES
 
-    async def undo_rules(self, parts: Components, session: Session) -> ApplicationRules:
+    async def undo_rules(self, parts: Components, session: UndoSession) -> ApplicationRules:
         from threefold_crm.wiring.undo_rules import rules_for
 
         return await rules_for(parts, session)

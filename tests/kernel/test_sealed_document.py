@@ -34,7 +34,7 @@ DOCUMENTS: dict[str, Any] = {
     "beacons/leader": leader_beacon.LeaderStatus(
         3, "w", "host", "m", 7, 9, AT, "streaming", "", 7, 1, Lsn(16), Lsn(32), "sync", 0.0, voters=("S1",)
     ),
-    "beacons/agent-office": agent_beacon.AgentStatus(
+    "beacons/agent-office": agent_beacon.SiteAgentStatus(
         "office", "run", 3, AT, "host", "m", 7, "ok", "active", evidence=["reason"]
     ),
     "beacons/sentinel-third": MonitorReport(
@@ -42,7 +42,7 @@ DOCUMENTS: dict[str, Any] = {
     ),
     "beacons/traffic-protect": request_counts.TrafficRecord(AT, AT, 4, COUNTS, earlier_build=AT),
     "beacons/scrub": scrub_record.ScrubRecord("run", 2, AT, AT, finished=True, objects={"S1": 3}),
-    "switches/00000001/00": switch_steps.Step(
+    "switches/00000001/00": switch_steps.SwitchStep(
         switch_steps.StepKind.ORDERED, "host", AT, 0.5, {"to": "cloud", "source": "office"}
     ),
     "degraded/00000002/0000000000000010": degraded.Declaration(2, 1, Lsn(16), AT, "host", 3),

@@ -15,7 +15,7 @@ from tests.support.processes import until
 from tests.support.undo.server import commit
 from tests.system.browser.conftest import FLAGS, chromium
 
-from threefold.features.console.access_links import Links, Role, last_url
+from threefold.features.console.access_links import ConsoleRole, Links, last_url
 from threefold.host.up.processes import accepts_connections
 from threefold.settings.home import Home
 
@@ -82,7 +82,7 @@ async def _disaster(person: Person) -> None:
 
 async def _console(page: Page, home: Home) -> None:
     folder = home.folder / "console"
-    await page.goto(f"{last_url(folder)}/{Links(folder).secret(Role.OPERATOR)}")
+    await page.goto(f"{last_url(folder)}/{Links(folder).secret(ConsoleRole.OPERATOR)}")
     await page.get_by_text("Protected", exact=True).nth(1).wait_for()
     await _save(page, "console")
 

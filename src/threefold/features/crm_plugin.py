@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # the help loads this module, and must stay fast
     from threefold.features.drill.setup import CrmPart
     from threefold.features.plan.crm_source import CrmSource
     from threefold.features.undo.application_rules import ApplicationRules
-    from threefold.features.undo.undo_session import Session
+    from threefold.features.undo.undo_session import UndoSession
     from threefold.protect.applications.known_applications import Preset
     from threefold.settings.components import Components
 
@@ -45,7 +45,7 @@ class CrmPlugin(Protocol):
     def internal_tables(self) -> str:
         """Return a query for the OIDs of the CRM's tables whose changes `threefold records` does not list."""
 
-    async def undo_rules(self, parts: Components, session: Session) -> ApplicationRules:
+    async def undo_rules(self, parts: Components, session: UndoSession) -> ApplicationRules:
         """Read the rules that `threefold records` must follow in the CRM's database, such as who was erased."""
 
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.features.failover.agent_beacon import AgentStatus, read_agent
+from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
 from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.host.init.create import BUCKET
 from threefold.host.up.processes import Child, start
@@ -95,7 +95,7 @@ class TwoSites:
         one, other = self.home.settings.sites()
         return one.name, other.name
 
-    async def agent(self, site: str) -> AgentStatus | None:
+    async def agent(self, site: str) -> SiteAgentStatus | None:
         return await read_agent(self.parts.stores, site, self.parts.keyring)
 
     async def begin(self, name: str, *arguments: str) -> None:

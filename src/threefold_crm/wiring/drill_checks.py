@@ -19,9 +19,9 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from threefold.features.drill.commands import Command, private_home, running
-from threefold.features.drill.drill_copy import Copy, Login, rows_of
-from threefold.features.drill.drill_result import Check
+from threefold.features.drill.commands import RunningCommand, private_home, running
+from threefold.features.drill.drill_copy import DrillCopy, DrillLogin, rows_of
+from threefold.features.drill.drill_result import DrillCheck
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.setup import PlanExport
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -59,7 +59,7 @@ class CrmChecks:
         named = conninfo_to_dict(self.dsn)
         return str(named.get("dbname") or named.get("user") or "")
 
-    async def check_application(self, copy: Copy, say: Callable[[str], None]) -> tuple[Check, ...]:
+    async def check_application(self, copy: DrillCopy, say: Callable[[str], None]) -> tuple[DrillCheck, ...]:
         login = await self._login(copy)
         async with copy.session(self.database) as connection:
             for table, statement in _QUIET.items():
@@ -83,7 +83,9 @@ class CrmChecks:
             say(crm.output.strip())
         return checks
 
-    async def check_contact_centre(self, copy: Copy, stored: PlanExport | None) -> tuple[PlanExport, tuple[Check, ...]]:
+    async def check_contact_centre(
+        self, copy: DrillCopy, stored: PlanExport | None
+    ) -> tuple[PlanExport, tuple[DrillCheck, ...]]:
         conninfo = copy.conninfo(await self._login(copy))
         async with Database(conninfo, self.parts.clock, size=2) as database, database.read() as connection:
             plan = await export_plan(connection)
@@ -91,11 +93,11 @@ class CrmChecks:
             rehearsal = await _rehearse_day(database) if self.parts.settings.desk.here else ()
         return plan, (*contact_centre_checks(plan, stored, seats=seat_count, reachable=reachable), *rehearsal)
 
-    async def _login(self, copy: Copy) -> Login:
+    async def _login(self, copy: DrillCopy) -> DrillLogin:
         user = conninfo_to_dict(self.dsn).get("user")
         return await copy.login(self.database, str(user) if user else None)
 
-    async def _in_turn(self, *actions: tuple[str, Callable[[], Awaitable[str]]]) -> tuple[Check, ...]:
+    async def _in_turn(self, *actions: tuple[str, Callable[[], Awaitable[str]]]) -> tuple[DrillCheck, ...]:
         """Run the actions until one fails."""
         checks, clock = [], self.parts.clock
         for name, action in actions:
@@ -107,7 +109,7 @@ class CrmChecks:
                 passed, detail = False, error.message
             except TimeoutError:
                 passed, detail = False, f"it took longer than {self.timeout_s:g} s"
-            checks.append(Check(name, passed, detail, clock.monotonic() - began))
+            checks.append(DrillCheck(name, passed, detail, clock.monotonic() - began))
             if not passed:
                 break
         return tuple(checks)
@@ -119,7 +121,7 @@ class _Visit:
 
     checks: CrmChecks
     device: DeviceClient
-    crm: Command
+    crm: RunningCommand
     conninfo: str
 
     async def start(self) -> str:
@@ -151,15 +153,17 @@ class _Visit:
         return "a new account was saved and read back"
 
 
-async def _rehearse_day(database: Database) -> tuple[Check, ...]:
+async def _rehearse_day(database: Database) -> tuple[DrillCheck, ...]:
     """Open an exercise on the copy of an emergency desk, and look at its steps and its estimate."""
     async with database.write(SYSTEM) as tx:
         exercise = await open_by_hand(tx, "site-lost", began_at=tx.now - timedelta(days=1), exercise=True)
         steps = await tx.connection.execute("SELECT FROM crm.incident_steps WHERE incident_id = %s", [exercise["id"]])
         damage = await figures(tx.connection, exercise["id"])
-    checks = [Check("An incident gets its steps", steps.rowcount > 0, f"steps for a lost site: {steps.rowcount}")]
+    checks = [DrillCheck("An incident gets its steps", steps.rowcount > 0, f"steps for a lost site: {steps.rowcount}")]
     if damage["available"]:  # a help desk has no orders, which is no shortcoming
-        checks.append(Check("The damage is estimated", passed=True, detail=f"a day without the site: {damage['text']}"))
+        checks.append(
+            DrillCheck("The damage is estimated", passed=True, detail=f"a day without the site: {damage['text']}")
+        )
     return tuple(checks)
 
 

@@ -12,8 +12,8 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.plan.plan_copies import Json, Position
-from threefold.features.plan.stored_plan import Reading
+from threefold.features.plan.plan_copies import Json, ServerPosition
+from threefold.features.plan.stored_plan import ExportReading
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -51,14 +51,14 @@ class CrmDatabase:
         async with self._reading() as connection:
             return str((await (await connection.execute(_CHANGE_MARK)).fetchall())[0]["mark"])
 
-    async def read(self) -> Reading:
+    async def read(self) -> ExportReading:
         async with self._reading() as connection:
             before = await _position(connection)
             async with connection.transaction():
                 await connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
                 exported = await export(connection, self._estimates)
             # As a reader of the stores gets it back, so that the two compare equal.
-            return Reading(json.loads(json.dumps(exported)), before, await _position(connection))
+            return ExportReading(json.loads(json.dumps(exported)), before, await _position(connection))
 
     async def file(self, entries: Sequence[Json]) -> int:
         with _tables_required():
@@ -92,8 +92,8 @@ async def open_crm_database(dsn: str, password: str | None, clock: Clock) -> Asy
             await cancel_and_wait(monitor)
 
 
-async def _position(connection: Connection) -> Position:
-    return Position(**(await (await connection.execute(_POSITION)).fetchall())[0])
+async def _position(connection: Connection) -> ServerPosition:
+    return ServerPosition(**(await (await connection.execute(_POSITION)).fetchall())[0])
 
 
 @contextmanager

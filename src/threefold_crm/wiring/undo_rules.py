@@ -13,8 +13,8 @@ from typing import Final
 
 from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.records_results import Author
-from threefold.features.undo.tables import Catalog, ForeignKey, Table
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import DatabaseCatalog, ForeignKey, UserTable
+from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import Refused
 from threefold.settings.components import Components
 from threefold_crm.erasing import other_records
@@ -58,7 +58,7 @@ _AUDIT: Final = """
         crm.acting('device'), $1::jsonb || jsonb_build_object('transaction', pg_current_xact_id()::text))"""
 
 
-async def rules_for(parts: Components, session: Session) -> ApplicationRules:
+async def rules_for(parts: Components, session: UndoSession) -> ApplicationRules:
     """The CRM's rules for its database, and the general ones for any other. Raises a ThreefoldError."""
     readable = await session.value(IS_CRM)
     if readable is None:
@@ -84,7 +84,7 @@ class CrmRules(ApplicationRules):
         self._erased = ""  # ids with commas
         self._first_versions = "{}"
 
-    async def read_erased(self, session: Session) -> None:
+    async def read_erased(self, session: UndoSession) -> None:
         contacts = await session.column("SELECT contact_id FROM crm.erasures")
         contacts += self._ledger.read() if self._ledger else []
         contacts += [entry.contact for entry in self._stored]
@@ -92,7 +92,7 @@ class CrmRules(ApplicationRules):
             self._first_versions = await session.value(_NAME_ERASED, other_records.REASON)
             self._erased = await session.value(_ERASED, contacts, list(_OWNERS), self._first_versions)
 
-    def add_references(self, catalog: Catalog, *, owned_only: bool = False) -> None:
+    def add_references(self, catalog: DatabaseCatalog, *, owned_only: bool = False) -> None:
         for child_name, column, parent_name in _references():
             child, parent = catalog.by_name.get(f"crm.{child_name}"), catalog.by_name.get(f"crm.{parent_name}")
             owned = column in {*_OWNERS, "account_id"} and child_name != "users"
@@ -101,14 +101,14 @@ class CrmRules(ApplicationRules):
                 if not declared:
                     ForeignKey("", child, parent, {column: "id"}).attach()
 
-    def check_transaction(self, tables: Collection[Table]) -> None:
+    def check_transaction(self, tables: Collection[UserTable]) -> None:
         if any(table.name == "crm.erasures" for table in tables):
             raise Refused("the transaction erased a customer on request", hint="an erasure cannot be taken back")
 
-    def writes(self, table: Table) -> bool:
+    def writes(self, table: UserTable) -> bool:
         return table.schema != "edge" and not (table.schema == "crm" and table.relation in INTERNAL)
 
-    def shows(self, table: Table) -> bool:
+    def shows(self, table: UserTable) -> bool:
         return self.writes(table) and not (table.schema == "crm" and table.relation in _HIDDEN)
 
     def erased(self, values: Mapping[str, str]) -> str | None:
@@ -119,7 +119,7 @@ class CrmRules(ApplicationRules):
             conditions.append(f"CASE WHEN {first} > 0 THEN ({values['version']})::int < {first} END")
         return " OR ".join(conditions) or None
 
-    def insert_values(self, table: Table, values: Mapping[str, str]) -> dict[str, str]:
+    def insert_values(self, table: UserTable, values: Mapping[str, str]) -> dict[str, str]:
         """A returning record continues its history."""
         if table.schema != "crm" or not any("crm.log" in each.source for each in table.triggers) or "id" not in values:
             return {}
@@ -127,7 +127,7 @@ class CrmRules(ApplicationRules):
             "version": f"(SELECT coalesce(max(version), 0) + 1 FROM crm.log WHERE record_id = {values['id']}::uuid)"
         }
 
-    async def begin(self, session: Session, action: str, author: Author) -> None:
+    async def begin(self, session: UndoSession, action: str, author: Author) -> None:
         """The lock waits for running erasures, and makes new ones wait (threefold_crm/erasing/erasure.py)."""
         await session.configure(
             {"crm.reason": action, "crm.user": author.user, "crm.device": author.device}, local=True
@@ -135,7 +135,7 @@ class CrmRules(ApplicationRules):
         await session.run("LOCK TABLE crm.erasures IN SHARE MODE")
         await self.read_erased(session)
 
-    async def finish(self, session: Session, action: str, author: Author, rows: int) -> None:
+    async def finish(self, session: UndoSession, action: str, author: Author, rows: int) -> None:
         await session.run(_AFTER_WRITE)
         if self._erased:
             await session.run(_UNUSED_FILES)

@@ -16,7 +16,7 @@ from rich.table import Table
 from tests.support.storage.changing_database import DAY, changing_database
 from threefold.cli.cost.run import _report_lines
 from threefold.features.cost.cost_report import CostReport, facts, report_of
-from threefold.features.cost.measurements import Flow, Growth, Measurements
+from threefold.features.cost.measurements import Growth, Measurements, YearlyTraffic
 from threefold.features.cost.measuring import _stored, priced_stores
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.prices import parse_prices
@@ -39,10 +39,10 @@ name = "{name}"
 url = "s3://bucket-{name}/threefold"
 provider = "{name}"
 """
-PUTS = Flow(put=1e6)
+PUTS = YearlyTraffic(put=1e6)
 
 
-def reported(home: Path, wanted: Objectives, read_bytes_s: float = 0.0, **flows: Flow) -> CostReport:
+def reported(home: Path, wanted: Objectives, read_bytes_s: float = 0.0, **flows: YearlyTraffic) -> CostReport:
     """The report for S1 at AWS and S2 and S3 on own disks, with these requests per year."""
     path = home / "threefold.toml"
     path.write_text(SETTINGS + "".join(STORE.format(name=name) for name in ("S1", "S2", "S3")))

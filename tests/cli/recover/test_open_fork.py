@@ -14,7 +14,7 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.sites.other_machine import another_machine, copy_disk
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
-from threefold.features.console.recovered_copies import Copy
+from threefold.features.console.recovered_copies import RecoveredCopy
 from threefold.kernel.lsn import Lsn
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_fork import StoredFork
@@ -114,4 +114,4 @@ async def test_the_console_asks_and_recovers_the_state_before_the_clone() -> Non
             assert "may be missing" in job.text
         finally:
             for each in clone.home.glob("console/copies/crm/*"):
-                Copy(each).remove()
+                RecoveredCopy(each).remove()

@@ -23,7 +23,7 @@ from tests.support.service.command import write_secret
 from tests.support.sites.protect_process import HANG_S, MASTER, PASSPHRASE, Site, site
 from tests.support.undo.server import result_of
 from tests.support.waiting import until
-from threefold.features.console.recovered_copies import Copy
+from threefold.features.console.recovered_copies import RecoveredCopy
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
 from threefold.postgres.server.process import Server
@@ -61,7 +61,7 @@ async def _protected_crm() -> AsyncIterator[tuple[Site, Path]]:
             yield here, Path(shutil.copy(here.config, other))
         finally:
             for each in other.glob("console/copies/crm/*"):
-                Copy(each).remove()
+                RecoveredCopy(each).remove()
 
 
 def _console(here: Site, config: Path):

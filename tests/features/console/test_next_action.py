@@ -27,11 +27,11 @@ from threefold.features.console.next_action import (
     SNAPSHOT,
     STORES,
     SWITCH,
-    Offer,
+    OfferedAction,
     Offers,
     offers_for,
 )
-from threefold.features.drill.reports.drill_schedule import History
+from threefold.features.drill.reports.drill_schedule import DrillHistory
 from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.protection import LeaderSeen
 from threefold.health.status.drills import DrillStatus
@@ -45,9 +45,9 @@ def _switching(status: ProtectionStatus, step: str) -> ProtectionStatus:
     return replace(status, sites=replace(status.sites, switches=switches, active=switches.active("north")))
 
 
-CASES: dict[str, tuple[ProtectionStatus, Offer | None, list[Offer]]] = {
+CASES: dict[str, tuple[ProtectionStatus, OfferedAction | None, list[OfferedAction]]] = {
     "protected": (PROTECTED, COPY, [DRILL]),
-    "never drilled": (replace(PROTECTED, drills=DrillStatus(History(), None, ())), DRILL, [COPY]),
+    "never drilled": (replace(PROTECTED, drills=DrillStatus(DrillHistory(), None, ())), DRILL, [COPY]),
     "with a standby": (with_standby(PROTECTED), COPY, [DRILL, FAIL_OVER]),
     "no snapshot": (judged(snapshots=0), SNAPSHOT, [DRILL, COPY]),
     "one store down": (STORE_DOWN, STORES, [DRILL, COPY]),
@@ -68,7 +68,9 @@ CASES: dict[str, tuple[ProtectionStatus, Offer | None, list[Offer]]] = {
 
 
 @pytest.mark.parametrize(("status", "lead", "others"), CASES.values(), ids=CASES)
-def test_the_leading_action_fits_the_state(status: ProtectionStatus, lead: Offer | None, others: list[Offer]) -> None:
+def test_the_leading_action_fits_the_state(
+    status: ProtectionStatus, lead: OfferedAction | None, others: list[OfferedAction]
+) -> None:
     assert offers_for(status, guard_allowed=True) == Offers(lead, tuple(others))
 
 

@@ -152,7 +152,7 @@ def test_messages_and_table_names_stay_text_and_a_viewer_gets_no_action() -> Non
 def test_the_worst_system_is_first_and_an_unmeasured_one_claims_nothing() -> None:
     statuses = {"a": status_of(), "b": status_of(silent=("S3",)), "d": GOING_ON, "e": NOBODY_SAVES}
     rows = [systems_page.row_of(replace(each, system=name), overview_facts.UNKNOWN) for name, each in statuses.items()]
-    html = _html("systems_live.html", systems_page.context_of([*rows, systems_page.Row("c")]))
+    html = _html("systems_live.html", systems_page.context_of([*rows, systems_page.SystemRow("c")]))
     shown = [re.findall(r'(?:<bdi>|class="pill[^"]*">)(\w+)', row)[:2] for row in html.split("<tr>")[2:]]
     assert shown == [["e", "Nobody"], ["d", "Unprotected"], ["b", "Degraded"], ["a", "Protected"], ["c", "Measuring"]]
     assert "Nobody can save in e." in html

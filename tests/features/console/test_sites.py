@@ -15,7 +15,7 @@ from tests.support.failover.samples import AT, agent_status, leader_status, swit
 from threefold.features.console.actions.all_actions import ACTIONS
 from threefold.features.console.actions.switch_actions import works
 from threefold.features.console.console_visit import TEMPLATES
-from threefold.features.console.jobs.job_record import OUTPUT, Job
+from threefold.features.console.jobs.job_record import OUTPUT, ConsoleJob
 from threefold.features.console.pages.sites_page import context_of
 from threefold.features.failover.deficiency import Deficiency
 from threefold.features.failover.failover_wiring import lock_data_dir
@@ -98,7 +98,7 @@ def test_only_the_possible_ways_on_are_offered(settings: Settings, tmp_path: Pat
 
 
 def test_a_further_switch_is_possible_from_the_promotion_on(settings: Settings, tmp_path: Path) -> None:
-    job = Job(tmp_path, "failover", "", [], "", "", AT)
+    job = ConsoleJob(tmp_path, "failover", "", [], "", "", AT)
     for step, blocks in (("ordered", True), ("fenced", True), ("promoting", False), ("serving", False)):
         with (tmp_path / OUTPUT).open("a") as output:
             print(json.dumps({"type": "progress", "step": step}), file=output)

@@ -14,8 +14,8 @@ import pytest
 from tests.support.forked import Forked
 from tests.support.waiting import HANG_S, until
 from threefold.cli.console.run import IDLE_S, UNVISITED_S, until_idle
-from threefold.features.console.access_links import LOCK, Links, Role, last_url
-from threefold.features.console.console_state import Console
+from threefold.features.console.access_links import LOCK, ConsoleRole, Links, last_url
+from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.jobs.launcher import Jobs
 from threefold.features.console.shown_systems import Systems
 from threefold.host.init.create import create_home, random_ports
@@ -35,9 +35,9 @@ class _Seconds(SystemClock):
         self.passed += seconds
 
 
-def _console(folder: Path) -> Console:
+def _console(folder: Path) -> RunningConsole:
     clock = _Seconds()
-    return Console(folder, Systems(dict, None, clock), False, Jobs(folder, {}), Links(folder), clock)
+    return RunningConsole(folder, Systems(dict, None, clock), False, Jobs(folder, {}), Links(folder), clock)
 
 
 @pytest.mark.parametrize(("requests", "seconds"), [(0, UNVISITED_S), (1, IDLE_S + 1)])
@@ -84,7 +84,7 @@ async def test_it_sleeps_with_its_port_lock_and_watchdog(tmp_path: Path, is_visi
             if is_visited:
                 config.write_text("[")
                 supervisor.close()
-                page = await asyncio.to_thread(_page, f"{last_url(folder)}/{Links(folder).secret(Role.VIEWER)}")
+                page = await asyncio.to_thread(_page, f"{last_url(folder)}/{Links(folder).secret(ConsoleRole.VIEWER)}")
                 assert "threefold.toml" in page  # it reports the invalid settings
         finally:
             child.terminate()

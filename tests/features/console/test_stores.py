@@ -14,7 +14,7 @@ from threefold.features.console.actions import scrub_actions
 from threefold.features.console.actions.action import Preview
 from threefold.features.console.console_visit import TEMPLATES
 from threefold.features.console.pages.stores_page import rows_of
-from threefold.features.console.store_facts import Contents
+from threefold.features.console.store_facts import StoredContents
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.prices import money
 from threefold.health.rules.protection import LeaderSeen
@@ -65,8 +65,8 @@ async def test_previews_estimate_time_and_cost(settings: Settings, monkeypatch: 
     held = {"S1": StoreListing(6000, 72 * 10**9), "S2": StoreListing(5000, 60 * 10**9)}
     stores = {name: StoreStatus(name, {"packs": each}) for name, each in held.items()}
 
-    async def contents(_: object) -> Contents:
-        return Contents(NOW, stores, {"S3": "timed out"}, ScrubRecord(), 0.0)
+    async def contents(_: object) -> StoredContents:
+        return StoredContents(NOW, stores, {"S3": "timed out"}, ScrubRecord(), 0.0)
 
     monkeypatch.setattr(scrub_actions, "contents_of", contents)
     visit: Any = SimpleNamespace(system=SimpleNamespace(settings=settings))

@@ -17,8 +17,8 @@ from tests.support.sites.protect_process import MASTER, PASSPHRASE, Site, site
 from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.waiting import HANG_S, Polls, outlast, until
 from threefold.features.console import shown_systems
-from threefold.features.console.shown_systems import CURRENT_S, System, Systems
-from threefold.features.failover.agent_beacon import AgentStatus, write_agent
+from threefold.features.console.shown_systems import CURRENT_S, ShownSystem, Systems
+from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.health.status import status_memory
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.clock import SystemClock
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager
-async def _system(here: Site, config: Path | None = None, opener: Opener | None = None) -> AsyncIterator[System]:
+async def _system(here: Site, config: Path | None = None, opener: Opener | None = None) -> AsyncIterator[ShownSystem]:
     os.environ.update(here.environment())
     all_systems = Systems(lambda: {"crm": config or here.config}, opener, SystemClock())
     try:
@@ -43,7 +43,7 @@ async def _system(here: Site, config: Path | None = None, opener: Opener | None 
         await all_systems.close()
 
 
-async def _until_state(system: System, state: str, *stores: str) -> ProtectionStatus:
+async def _until_state(system: ShownSystem, state: str, *stores: str) -> ProtectionStatus:
     seen: list[ProtectionStatus] = []
 
     async def reached() -> bool:
@@ -71,7 +71,7 @@ async def test_requests_are_few_and_a_silent_store_is_not_asked_again(monkeypatc
         with ExitStack() as stack:
             config, proxies = _through(stack, here)
 
-            async def measures_with(system: System, count: int, *names: str) -> bool:
+            async def measures_with(system: ShownSystem, count: int, *names: str) -> bool:
                 await outlast(CURRENT_S)
                 before = {name: each.requests for name, each in proxies.items()}
                 await system.status()
@@ -122,7 +122,7 @@ async def test_no_kept_answer_hides_a_fault(monkeypatch: pytest.MonkeyPatch) -> 
         await _until_state(system, "protected")
         now = clock.now().isoformat()
         damage = ServerDamage("primary", "1/1", now, (DamagedFile("base/5/1", 1),))
-        agent = AgentStatus(AWAY, "run", 1, now, "", "", 1, "protected", "standby", copy_ready=False)
+        agent = SiteAgentStatus(AWAY, "run", 1, now, "", "", 1, "protected", "standby", copy_ready=False)
         assert "damaged pages" in await reasons_after(record_damage(two, keyring, clock, damage, None))
         assert "an upgrade" in await reasons_after(write_notice(two, keyring, clock, UpgradeNotice(since=now)))
         assert "cannot archive" in await reasons_after(fail_to_archive())
@@ -199,7 +199,7 @@ async def test_the_passphrase_is_derived_again_only_for_a_rotated_key(monkeypatc
             await outlast(CURRENT_S)
             for each in (system, with_file):
 
-                async def knows_the_key(each: System = each) -> bool:
+                async def knows_the_key(each: ShownSystem = each) -> bool:
                     await _until_state(each, "degraded")
                     async with each.parts() as parts:
                         return key_id in parts.keyring.ids

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from threefold.features.cost.measurements import (
     YEAR_S,
-    Flow,
     Growth,
     Measurements,
     StoreContents,
+    YearlyTraffic,
     bandwidth,
     growth,
     last_recovery,
@@ -53,7 +53,7 @@ NOW = datetime(2026, 11, 30, 12, tzinfo=UTC)
 KEYRING = Keyring(bytes(32))
 
 amounts = st.floats(0, 1e12)
-flows = st.builds(Flow, put=amounts, get=amounts, list=amounts, bytes_out=amounts, bytes_in=amounts)
+flows = st.builds(YearlyTraffic, put=amounts, get=amounts, list=amounts, bytes_out=amounts, bytes_in=amounts)
 growths = st.builds(
     Growth,
     base=st.floats(0, 1e12),
@@ -167,7 +167,7 @@ def test_cost_of_a_million_puts_and_a_tebibyte() -> None:
     """Calculated by hand: AWS at 5 USD per million puts, 0.023 per GiB and month, 0.09 per GiB out."""
     aws = PRICES.providers["aws-s3"]
     grows = Growth(base=2**40)
-    measured = Measurements(YEAR_S, {"S1": {"log entries": Flow(put=1e6, bytes_in=2**30)}}, grows)
+    measured = Measurements(YEAR_S, {"S1": {"log entries": YearlyTraffic(put=1e6, bytes_in=2**30)}}, grows)
     choice = ProtectionPlan("sync", "cold", (aws,), RetentionPolicy(timedelta(0)), 0.0, 3600.0, ("S1",))
     none = Assumptions(setup_hours=0, disasters_per_year=1, hour_of_downtime=100, store_lost_per_year=0)
     found = costs(measured, choice, PRICES, none)
@@ -183,8 +183,8 @@ def test_minimum_charges_of_a_provider() -> None:
     assert storage_cost(1e9, Growth(), wasabi) == pytest.approx(7.99 * 12, rel=1e-4)  # the minimum size
     busy = Growth(short_lived_day=100e9)  # deleted within minutes, billed for 90 days
     assert storage_cost(1e9, busy, wasabi) == pytest.approx(9001 * wasabi.storage * 12)
-    assert transfer_cost(Flow(bytes_in=30e9), b2, 1e9) == 0  # free up to three times the stored size per month
-    assert transfer_cost(Flow(bytes_in=46e9), b2, 1e9) == pytest.approx(10 * b2.egress)
+    assert transfer_cost(YearlyTraffic(bytes_in=30e9), b2, 1e9) == 0  # free up to three times the stored size per month
+    assert transfer_cost(YearlyTraffic(bytes_in=46e9), b2, 1e9) == pytest.approx(10 * b2.egress)
 
 
 def test_log_is_kept_from_the_oldest_snapshot() -> None:
@@ -278,7 +278,7 @@ def test_store_is_billed_for_its_own_requests() -> None:
     """S2 has no counts yet, and S3 is at another provider. Calculated by hand: AWS, 5 USD per million puts."""
     aws, own = PRICES.providers["aws-s3"], PRICES.providers["own"]
     measured = Measurements(
-        YEAR_S, {"S1": {"log entries": Flow(put=1e6)}, "S3": {"log entries": Flow(put=3e6)}}, Growth()
+        YEAR_S, {"S1": {"log entries": YearlyTraffic(put=1e6)}, "S3": {"log entries": YearlyTraffic(put=3e6)}}, Growth()
     )
 
     def paid(*at: Provider) -> float:
@@ -292,7 +292,7 @@ def test_store_is_billed_for_its_own_requests() -> None:
 
 @pytest.mark.parametrize("wanted", [Objectives(), Objectives(rpo_s=0.0), Objectives(0.0, 1e9)])
 def test_plan_with_unknown_recovery_time_is_never_the_cheapest(wanted: Objectives) -> None:
-    measured = Measurements(1e6, {"S1": {"log entries": Flow(put=1e6)}}, Growth(base=1e9))
+    measured = Measurements(1e6, {"S1": {"log entries": YearlyTraffic(put=1e6)}}, Growth(base=1e9))
     own = PRICES.providers["own"]
     choice = ProtectionPlan(
         "sync", "cold", (own, own, own), RetentionPolicy(timedelta(0)), 5.0, 0.0, ("S1", "S2", "S3")
@@ -325,7 +325,7 @@ def test_only_new_counts_are_added() -> None:
 def test_growth_is_derived_from_packs_and_snapshots() -> None:
     packs = [(NOW, 500), (NOW + timedelta(hours=3), 500), (NOW + timedelta(days=1), 30), (NOW + timedelta(days=2), 10)]
     taken = [NOW + timedelta(days=day) for day in range(3)]
-    found = growth(StoreContents(packs, taken, 7, 1.0), {"log entries": Flow(bytes_out=365.25 * 40)})
+    found = growth(StoreContents(packs, taken, 7, 1.0), {"log entries": YearlyTraffic(bytes_out=365.25 * 40)})
     assert (found.base, found.delta, found.interval_days, found.other) == (1000, 20, 1, 7)
     assert found.wal_day == pytest.approx(40)
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from threefold.features.cost.bill_forecast import PlannedStore, Workload, forecast
-from threefold.features.cost.measurements import YEAR_S, Flow, Growth, Measurements
+from threefold.features.cost.bill_forecast import DatabaseActivity, PlannedStore, forecast
+from threefold.features.cost.measurements import YEAR_S, Growth, Measurements, YearlyTraffic
 from threefold.features.cost.model import ProtectionPlan, total
 from threefold.features.cost.price_table import shipped_prices
 from threefold.features.cost.prices import guess_note, parse_prices
@@ -24,7 +24,7 @@ _ONE = _FREE.moved_to((_AWS, _OWN, _OWN))
 
 def _measured(plan: ProtectionPlan, entries_s: tuple[float, ...], beacons_s: float) -> Measurements:
     flows = {
-        store: {"log entries": Flow(put=rate * YEAR_S), "beacons": Flow(put=beacons_s * YEAR_S)}
+        store: {"log entries": YearlyTraffic(put=rate * YEAR_S), "beacons": YearlyTraffic(put=beacons_s * YEAR_S)}
         for store, rate in zip(_NAMES, entries_s, strict=True)
     }
     return Measurements(1e6, flows, Growth(), max(entries_s) * YEAR_S, setup=plan.setup)
@@ -72,7 +72,7 @@ def test_sync_is_priced_by_the_commits_and_not_by_the_gathered_entries() -> None
 )
 def test_forecast_for_the_store_that_charges(third: PlannedStore, max_lag_s: float | None, expected: float) -> None:
     stores = {"S1": PlannedStore(_AWS, False, 0.06), "S2": PlannedStore(_OWN, False, 0.06), "S3": third}
-    bill = forecast(stores, Workload(10, 1e9, 1e9), max_lag_s=max_lag_s).stores["S1"]
+    bill = forecast(stores, DatabaseActivity(10, 1e9, 1e9), max_lag_s=max_lag_s).stores["S1"]
     assert round(bill.writes_s, 1) == expected
     assert bill.requests == pytest.approx(bill.writes_s * 158, abs=10)
 

@@ -11,7 +11,14 @@ from tests.support.sites.drill_plan import PLAN
 from threefold.features.drill.application import cause_in
 from threefold.features.drill.criteria import Terms, concluded, missed
 from threefold.features.drill.drill_preparation import doubt_about
-from threefold.features.drill.drill_result import Criteria, DrillResult, Failure, Participant, RecoveryPoint, Scope
+from threefold.features.drill.drill_result import (
+    Criteria,
+    DrillFailure,
+    DrillResult,
+    DrillScope,
+    Participant,
+    ReachedPoint,
+)
 from threefold.features.drill.result_words import summary
 from threefold.kernel.lsn import Lsn
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding
@@ -19,7 +26,7 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.sections.drill import Drill, DrillPlan
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
-BEGUN = DrillResult("id", "passed", "", "", Scope("crm"), Criteria("", ""))
+BEGUN = DrillResult("id", "passed", "", "", DrillScope("crm"), Criteria("", ""))
 TERMS = Terms("default", "The site is lost.", "root on db1")
 LEADER = LeaderStatus(1, "", "", "", 1, 1, NOW.isoformat(), "streaming", "", 1, 1, Lsn(0), Lsn(0), "sync", 0.0)
 LEADER = replace(LEADER, commits=CommitReport(answered_s=0.0))
@@ -54,7 +61,7 @@ def test_the_crms_plan_fills_only_what_the_settings_leave_open():
 def test_an_unknown_loss_is_a_deviation_and_a_loss_beyond_the_objective_fails(rpo, count, seconds, met):
     terms, point = (
         replace(TERMS, rpo_seconds=rpo),
-        RecoveryPoint("", "", "", "", lost_count=count, lost_seconds=seconds),
+        ReachedPoint("", "", "", "", lost_count=count, lost_seconds=seconds),
     )
     result = concluded(terms.applied_to(replace(BEGUN, recovery_point=point)), terms, NOW)
     assert result.objectives[1].met is met
@@ -80,6 +87,6 @@ def test_the_log_has_every_confirmed_commit_only_while_commits_wait_for_the_stor
 
 def test_a_stopped_drill_says_where_its_deviation_is():
     stopped = concluded(
-        TERMS.applied_to(replace(BEGUN, outcome="stopped", failure=Failure("recover", "a switch", ""))), TERMS, NOW
+        TERMS.applied_to(replace(BEGUN, outcome="stopped", failure=DrillFailure("recover", "a switch", ""))), TERMS, NOW
     )
     assert dict(summary(stopped))["Deviations"] == "1, for root on db1, by 2027-01-31; see the report"

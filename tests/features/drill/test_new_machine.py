@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from threefold.features.drill.application import ApplicationCheck, without_credentials
-from threefold.features.drill.drill_result import Check
+from threefold.features.drill.drill_result import DrillCheck
 from threefold.features.drill.drill_steps import general_limits
 from threefold.features.drill.new_machine import AccessRules, Needs, new_machine_checks
 from threefold.features.drill.step_log import StepLog
@@ -68,7 +68,7 @@ def test_the_drill_fails_where_a_new_machine_would(facts: dict, results: list[bo
 def test_a_step_passes_only_as_far_as_its_checks(results: tuple[bool | None, ...], verdict: str) -> None:
     log = StepLog(NoProgress(), SystemClock(), lambda: None)
     log.begin("isolation")
-    log.checked(*(Check("A check", each) for each in results))
+    log.checked(*(DrillCheck("A check", each) for each in results))
     log.end("passed")
     assert log.steps[0].verdict == verdict
 

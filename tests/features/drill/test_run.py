@@ -41,8 +41,8 @@ from tests.support.waiting import HANG_S, observe
 from threefold.features.drill.disaster import DisasterWatch
 from threefold.features.drill.drill_preparation import LogAtStart, recovery_point
 from threefold.features.drill.drill_wiring import disaster_watch
-from threefold.features.failover.agent_beacon import AgentStatus, write_agent
-from threefold.features.plan.incident_timeline import Entry
+from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
+from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.stored_plan import StoredEntries
 from threefold.kernel.lsn import Lsn
 from threefold.recover.plan.recovery_log import open_quorum_log
@@ -322,7 +322,7 @@ async def test_commits_after_the_replays_end_are_listed_as_lost(here, tmp_path):
 
 async def test_only_a_living_agents_verdict_of_a_lost_site_is_a_disaster(here):
     now = datetime.now(UTC).isoformat()
-    lost = AgentStatus("eu", "run", 1, now, "host", "machine", 1, "suspect", "standby", verdict="site-failure")
+    lost = SiteAgentStatus("eu", "run", 1, now, "host", "machine", 1, "suspect", "standby", verdict="site-failure")
     old = replace(lost, at="2020-01-01T00:00:00+00:00")
     async with here.parts() as parts:
         for status, stops in ((old, False), (replace(lost, verdict="store-failure"), False), (lost, True)):
@@ -337,9 +337,9 @@ async def test_an_incident_about_a_lost_site_is_a_disaster_until_it_is_resolved(
     facts = {"title": "The site is lost", "scenario": "site-lost", "began_at": now.isoformat()}
     async with here.parts() as parts:
         entries, watch = StoredEntries(parts.stores, parts.keyring, parts.clock, print), disaster_watch(parts)
-        await entries.add(Entry("1", "flood", now, "opened", "", data=facts))
+        await entries.add(IncidentEntry("1", "flood", now, "opened", "", data=facts))
         reason = await watch.look()
-        await entries.add(Entry("2", "flood", now, "resolved", ""))
+        await entries.add(IncidentEntry("2", "flood", now, "resolved", ""))
         assert (reason, await watch.look()) == ('the incident "The site is lost" is not resolved', "")
 
 

@@ -12,7 +12,7 @@ from tests.support.postgres.cluster import QUICK, binaries, folder
 from threefold.features.drill.application import ApplicationCheck, FileAccess, check_command, check_owner
 from threefold.features.drill.copy_integrity import check_integrity
 from threefold.features.drill.copy_isolation import described, disable_connections, prove
-from threefold.features.drill.drill_copy import PORT, Copy
+from threefold.features.drill.drill_copy import PORT, DrillCopy
 from threefold.features.drill.drill_result import TableResult
 from threefold.features.drill.new_machine import AccessRules, inspect_needs
 from threefold.features.drill.sandbox import Sandbox
@@ -63,7 +63,7 @@ async def copy():
     try:
         await server.initdb(sync=False)
         await server.start()
-        yield await Copy.take_over(server, workspace)
+        yield await DrillCopy.take_over(server, workspace)
     finally:
         workspace.clean()
         shutil.rmtree(home)

@@ -21,8 +21,8 @@ from tests.support.sites.drill_plan import PLAN
 from tests.support.sites.drill_site import answer, command, configure, drill, psql, start
 from tests.support.sites.protect_process import site, until
 from threefold.features.drill.sandbox import Sandbox
-from threefold.features.plan.plan_copies import Position
-from threefold.features.plan.stored_plan import Reading, StoredPlan
+from threefold.features.plan.plan_copies import ServerPosition
+from threefold.features.plan.stored_plan import ExportReading, StoredPlan
 from threefold.settings.sections.sections import load_crm
 from threefold_crm.wiring import server as crm
 
@@ -132,9 +132,9 @@ smtp_tls = "none"
             await here.primary.sql(SCHEMA.format(folder=here.home / "production", **ports))
             await here.primary.sql(OUTGOING.format(**ports), dbname="crm")
             async with here.parts() as parts:
-                at = Position(1, 1, 1, primary=True)
+                at = ServerPosition(1, 1, 1, primary=True)
                 export = {"plan": PLAN, "incidents": []}
-                await StoredPlan(parts.stores, parts.keyring, parts.clock).save(Reading(export, at, at))
+                await StoredPlan(parts.stores, parts.keyring, parts.clock).save(ExportReading(export, at, at))
             here.destroy_primary()  # from now on, every connection comes from a copy
 
             async def primary_is_missed() -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from threefold.features.failover.site_agent import Agent
+from threefold.features.failover.site_agent import SiteAgent
 from threefold.features.failover.switching.standby_manager import StandbyManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
@@ -75,7 +75,7 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
         follow=lambda _: "host=elsewhere",
         watch=None,
     )
-    agent = Agent(dependencies, goes_on=goes_on)
+    agent = SiteAgent(dependencies, goes_on=goes_on)
     active: Any = SimpleNamespace(site="there", switch=None)
     agent._journal.active = active
     task = asyncio.create_task(agent._role.run())
@@ -90,7 +90,7 @@ async def test_an_order_that_arrives_during_an_action_ends_the_pause(monkeypatch
     dependencies: Any = SimpleNamespace(
         clock=SystemClock(), others=(), stores={}, keyring=None, report=_silent, watch=None
     )
-    agent, actions = Agent(dependencies), 0
+    agent, actions = SiteAgent(dependencies), 0
 
     async def act() -> None:
         nonlocal actions

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from threefold.features.failover.switching.files_site_rule import why_idle
-from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch, Switches
+from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches, SwitchStep
 
 
 def _switch(to: str, host: str | None, *, promoted: bool = True, without_files: bool = False) -> Switch:
     """``host``: that has the copy; None if the switch knew no files."""
     files = [{"name": "uploads", "host": host, "copied": True}] if host else []
-    order = Step(StepKind.ORDERED, "", "", 0, {"to": to, "without_files": without_files})
-    return Switch(1, (order, Step(StepKind.PROMOTING, "", "", 0, {"files": files}))[: 1 + promoted], 2)
+    order = SwitchStep(StepKind.ORDERED, "", "", 0, {"to": to, "without_files": without_files})
+    return Switch(1, (order, SwitchStep(StepKind.PROMOTING, "", "", 0, {"files": files}))[: 1 + promoted], 2)
 
 
 def _why(*switches: Switch, site: str = "a", host: str | None = "db") -> str:

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
-from threefold.features.failover.failover_policy import Action, StandbyReadiness
+from threefold.features.failover.failover_policy import AdvisedAction, StandbyReadiness
 from threefold.features.failover.site_evaluator import SiteEvaluator
 from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.standby.machine_fit import OPEN_ANYWAY
@@ -30,9 +30,9 @@ def test_no_switch_is_ordered_to_a_lesser_build_until_a_person_allows_it(tmp_pat
 
     evaluator._advise()
     refusal = evaluator.advice
-    assert refusal.action is Action.ASK
+    assert refusal.action is AdvisedAction.ASK
     assert "lacks lz4" in refusal.sentence
 
     (tmp_path / OPEN_ANYWAY).touch()
     evaluator._advise()
-    assert evaluator.advice.action is Action.ORDER
+    assert evaluator.advice.action is AdvisedAction.ORDER

@@ -11,7 +11,7 @@ from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.sites.two_sites import AWAY, DIES, HOME, steps_of, two_sites
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, next_poll
-from threefold.features.failover.agent_beacon import AgentStatus, write_agent
+from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.features.failover.switching.stale_switch import StaleSwitchMonitor
 from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_steps import StepKind, Switch, agent_named
@@ -83,7 +83,7 @@ class OrderedSwitch:
 
     async def live(self) -> None:
         self.beat += 1
-        status = AgentStatus(AWAY, "run", self.beat, CLOCK.now().isoformat(), "h", "m", 1, "fencing", "switching")
+        status = SiteAgentStatus(AWAY, "run", self.beat, CLOCK.now().isoformat(), "h", "m", 1, "fencing", "switching")
         await write_agent(self.stores, status, KEYRING, CLOCK)
 
     async def watch(self, seconds: float, *, lives: bool = False) -> bool:

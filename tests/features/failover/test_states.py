@@ -17,13 +17,13 @@ from threefold.features.failover.states import (
     next_state,
     state_after,
 )
-from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch, may_follow
+from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep, may_follow
 from threefold.kernel.errors import Refused
 
 
 def _switch(number: int, *kinds: StepKind, planned: bool = False) -> Switch:
     facts = {"to": "b", "source": "a", "planned": planned}
-    return Switch(number, tuple(Step(kind, "", "", 0.0, facts) for kind in kinds), len(kinds))
+    return Switch(number, tuple(SwitchStep(kind, "", "", 0.0, facts) for kind in kinds), len(kinds))
 
 
 def _paths() -> list[tuple[StepKind, ...]]:

@@ -26,10 +26,10 @@ from threefold.features.failover.switching.step_consensus import (
     read_switches,
 )
 from threefold.features.failover.switching.switch_steps import (
-    Step,
     StepKind,
     Switch,
     Switches,
+    SwitchStep,
     check_order,
     decode,
     encode,
@@ -108,7 +108,7 @@ def test_only_promoting_changes_the_active_site() -> None:
     assert _active(first, [*second, _step(StepKind.ABANDONED)]) == ("b", False)
 
 
-def _active(*switches: list[Step]) -> tuple[str, bool]:
+def _active(*switches: list[SwitchStep]) -> tuple[str, bool]:
     found = Switches(tuple(Switch(n + 1, tuple(steps), len(steps)) for n, steps in enumerate(switches))).active("a")
     return found.site, found.under_way
 
@@ -290,9 +290,9 @@ def _run(stores: Stores, procedure: Generator[Any, Any, Any]) -> Any:
     raise AssertionError("the procedure did not finish")
 
 
-def _step(kind: StepKind, **facts: Any) -> Step:
-    return Step(kind, "a test", "2026-11-24T00:00:00.000+00:00", 0.0, facts)
+def _step(kind: StepKind, **facts: Any) -> SwitchStep:
+    return SwitchStep(kind, "a test", "2026-11-24T00:00:00.000+00:00", 0.0, facts)
 
 
-def _body(step: Step, number: int, k: int) -> bytes:
+def _body(step: SwitchStep, number: int, k: int) -> bytes:
     return encode(step, key_of(number, k), KEYRING, random.randbytes(12))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.failover.samples import leader_status, switch_until
-from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.switching.switch_request import (
     Expected,
     SwitchRequest,
@@ -17,7 +17,7 @@ from threefold.features.failover.switching.switch_request import (
     describe,
     expected_time,
 )
-from threefold.features.failover.switching.switch_steps import Active, Step, StepKind, Switch, Switches
+from threefold.features.failover.switching.switch_steps import Active, StepKind, Switch, Switches, SwitchStep
 from threefold.features.failover.switching.switch_words import warnings_before
 from threefold.kernel.errors import Refused
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding
@@ -36,7 +36,7 @@ def test_a_dry_run_reports_a_refusal_with_its_hint() -> None:
 
 def test_only_a_planned_switch_is_refused_for_missing_files() -> None:
     copy = {"name": "uploads", "path": "/srv/uploads", "problems": ["the first copy of uploads was not finished"]}
-    agent = AgentStatus("cloud", "", 0, "", "", "", 0, "", "standby", copy_ready=True, position={"files": [copy]})
+    agent = SiteAgentStatus("cloud", "", 0, "", "", "", 0, "", "standby", copy_ready=True, position={"files": [copy]})
     request = replace(TO_CLOUD, target=agent, planned=True)
     plan = describe(request, NOW, forced=False)
     assert "complete the files uploads in /srv/uploads" in plan["steps"]
@@ -47,7 +47,9 @@ def test_only_a_planned_switch_is_refused_for_missing_files() -> None:
 
 @pytest.mark.parametrize("ordered_without", [False, True])
 def test_a_switch_under_way_cannot_drop_its_files(ordered_without: bool) -> None:
-    order = Step(StepKind.ORDERED, "", "", 0, {"to": "cloud", "source": "office", "without_files": ordered_without})
+    order = SwitchStep(
+        StepKind.ORDERED, "", "", 0, {"to": "cloud", "source": "office", "without_files": ordered_without}
+    )
     request = replace(TO_CLOUD, active=replace(OFFICE_ACTIVE, under_way=True, switch=Switch(1, (order,), 1)))
     assert describe(request, NOW, forced=False)["refused"] is None
     assert bool(describe(replace(request, without_files=True), NOW, forced=False)["refused"]) != ordered_without

@@ -12,7 +12,7 @@ import pytest
 from tests.support.invariant import check_invariant
 from tests.support.postgres.managed import ORDER, TIMEOUT_S, ManagedSite, managed_site
 from tests.support.waiting import until
-from threefold.features.managed_database.relay import Relay
+from threefold.features.managed_database.relay import SubscriptionRelay
 from threefold.features.managed_database.source_session import on_copy
 from threefold.features.managed_database.source_wiring import source_config
 from threefold.kernel.clock import SystemClock
@@ -102,7 +102,7 @@ async def test_the_relay_needs_its_password_and_the_probe_finds_whether_it_is_re
     async with managed_site() as managed:
         os.environ.update(managed.site.environment())
         config = source_config(load(managed.site.config))
-        relay = Relay(config, SystemClock())
+        relay = SubscriptionRelay(config, SystemClock())
         async with on_copy(config) as copy:
             async with relay.listening():
                 assert await relay.probe(copy) == ""

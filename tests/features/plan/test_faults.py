@@ -17,7 +17,7 @@ from threefold.features.calls.call_switch import CallLog, CallSwitch
 from threefold.features.calls.switch_record import CallRecord
 from threefold.features.failover.switching.switch_steps import Switch, Switches
 from threefold.features.plan import call_rules, failure_entries, incident_timeline
-from threefold.features.plan.incident_timeline import Entry
+from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.mirror import Mirror
 from threefold.features.plan.plan_copies import Json
 from threefold.features.plan.plan_service import CallMover
@@ -64,9 +64,9 @@ class World:
             store.objects.update(dict.fromkeys(keys, b"damaged"))
 
 
-def opened(incident: str, seconds: float = 0) -> Entry:
+def opened(incident: str, seconds: float = 0) -> IncidentEntry:
     data = {"title": "Fire", "scenario": "site-lost", "began_at": at(seconds).isoformat()}
-    return Entry(f"opened-{incident}", incident, at(seconds), "opened", "", "Ada", data)
+    return IncidentEntry(f"opened-{incident}", incident, at(seconds), "opened", "", "Ada", data)
 
 
 async def test_damaged_working_copies_neither_hide_the_approved_plan_nor_stop_saving() -> None:
@@ -102,10 +102,10 @@ async def test_without_any_store_the_wrapped_key_is_not_reported_as_missing() ->
 async def test_damaged_records_stop_no_switch_of_calls_and_no_timeline() -> None:
     world = World()
     site = world.process()
-    request = Entry("request", "a", CLOCK.now(), "calls-requested", "", "Ada", {"to": "second"})
+    request = IncidentEntry("request", "a", CLOCK.now(), "calls-requested", "", "Ada", {"to": "second"})
     assert site.deps.calls is not None
     await site.deps.calls.switch("main", by="Ada", reason="", request_id="old")
-    await site.add([opened("a"), request, Entry("note", "a", at(1), "note", "lost")])
+    await site.add([opened("a"), request, IncidentEntry("note", "a", at(1), "note", "lost")])
     await site.entries.add(replace(opened("b"), id="valid"))
     await site.entries.history(0)
     await site.entries.claim(site.ids.of("claim", "request"), "a killed process")
@@ -118,7 +118,7 @@ async def test_damaged_records_stop_no_switch_of_calls_and_no_timeline() -> None
     site = world.process()
     await site.refresh()
     assert await site.entries.history(4) == 4
-    await site.add([Entry("note", "a", at(1), "note", "derived again")])
+    await site.add([IncidentEntry("note", "a", at(1), "note", "derived again")])
     await CallMover(site).step(None)
     assert world.telephone.switched == ["main", "second"]
     texts = [each.text for each in site.overview().incident("a").of_kind("note", "calls")]
@@ -140,7 +140,9 @@ async def test_an_entry_that_the_crm_refuses_keeps_no_other_from_being_filed() -
             return len(entries)
 
     site, crm = World().process(), Crm()
-    await site.add([opened("a"), Entry("bad", "a", at(1), "note", ""), Entry("later", "a", at(2), "note", "")])
+    await site.add(
+        [opened("a"), IncidentEntry("bad", "a", at(1), "note", ""), IncidentEntry("later", "a", at(2), "note", "")]
+    )
     mirror = Mirror(site, crm)  # type: ignore[arg-type]
     for _ in range(2):
         with pytest.raises(OverflowError):
@@ -183,8 +185,10 @@ def test_a_joined_incident_does_not_open_again_when_the_export_no_longer_has_it(
     seen = Timelines()
     bounded(seen, 10, switch(1, 0))
     duplicate = seen.incidents[0].id
-    joined = Entry("joined", "by hand", at(20), "joined", "", "Ada", {"duplicate": duplicate, "kept": "by hand"})
-    seen.in_crm("site-lost", joined, Entry("end", "by hand", at(30), "resolved", ""))
+    joined = IncidentEntry(
+        "joined", "by hand", at(20), "joined", "", "Ada", {"duplicate": duplicate, "kept": "by hand"}
+    )
+    seen.in_crm("site-lost", joined, IncidentEntry("end", "by hand", at(30), "resolved", ""))
     seen.exported[0]["state"] = "resolved"
     seen.exported.append(seen.exported[0] | {"id": duplicate, "duplicate_of": "by hand", "entries": []})
     seen.stored += incident_timeline.state_changes(seen.incidents, seen.stored)
@@ -196,7 +200,7 @@ def test_a_joined_incident_does_not_open_again_when_the_export_no_longer_has_it(
 def test_a_request_is_not_replaced_by_an_earlier_one_that_was_carried_out_late() -> None:
     seen = Timelines()
     there, back = (
-        Entry(to, "by hand", at(seconds), "calls-requested", "", "Ada", {"to": to})
+        IncidentEntry(to, "by hand", at(seconds), "calls-requested", "", "Ada", {"to": to})
         for to, seconds in (("second", 0), ("main", 2))
     )
     seen.in_crm("other", there, back)

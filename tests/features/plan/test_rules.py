@@ -27,8 +27,8 @@ from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.features.calls.switch_record import CallRecord
 from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.plan import call_rules, failure_entries, incident_timeline, plan_copies, plan_documents
-from threefold.features.plan.incident_timeline import Entry
-from threefold.features.plan.plan_copies import Position
+from threefold.features.plan.incident_timeline import IncidentEntry
+from threefold.features.plan.plan_copies import ServerPosition
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.features.plan.web.plan_visit import with_phone_links
 from threefold.kernel.errors import Unavailable
@@ -69,15 +69,15 @@ def test_a_flood_of_copies_replaces_only_those_of_its_day() -> None:
 @pytest.mark.parametrize(
     ("server", "saved"),
     [
-        (Position(7, 2, 499, primary=False), Saved.OUTDATED),
-        (Position(7, 2, 500, primary=False), Saved.WRITTEN),
-        (Position(7, 1, 900, primary=True), Saved.OUTDATED),  # a former primary
-        (Position(7, 3, 100, primary=True), Saved.WRITTEN),  # recovered to an earlier time
-        (Position(8, 1, 100, primary=True), Saved.WRITTEN),  # after pg_upgrade
-        (Position(8, 9, 900, primary=False), Saved.OUTDATED),
+        (ServerPosition(7, 2, 499, primary=False), Saved.OUTDATED),
+        (ServerPosition(7, 2, 500, primary=False), Saved.WRITTEN),
+        (ServerPosition(7, 1, 900, primary=True), Saved.OUTDATED),  # a former primary
+        (ServerPosition(7, 3, 100, primary=True), Saved.WRITTEN),  # recovered to an earlier time
+        (ServerPosition(8, 1, 100, primary=True), Saved.WRITTEN),  # after pg_upgrade
+        (ServerPosition(8, 9, 900, primary=False), Saved.OUTDATED),
     ],
 )
-async def test_an_outdated_server_does_not_replace_a_newer_copy(server: Position, saved: Saved) -> None:
+async def test_an_outdated_server_does_not_replace_a_newer_copy(server: ServerPosition, saved: Saved) -> None:
     one, other = stored_plans(2)
     await one.save(reading(1, "new"))
     assert await other.save(reading(1, "other", server)) is saved
@@ -135,7 +135,7 @@ def test_a_failure_joins_the_incident_that_a_person_has_opened(scenario: str, ex
 
 
 def test_old_entries_are_removed_only_when_the_crm_has_them() -> None:
-    entries = [Entry("1", "a", START, "opened", ""), Entry("2", "a", START, "note", "")]
+    entries = [IncidentEntry("1", "a", START, "opened", ""), IncidentEntry("2", "a", START, "note", "")]
     late = START + incident_timeline.KEPT_FOR
     assert incident_timeline.expired([], entries, {"1", "2"}, late) == ["1", "2"]
     assert incident_timeline.expired([], entries, {"1"}, late) == []
@@ -165,11 +165,11 @@ def test_calls_move_automatically_until_a_person_switches() -> None:
 
 def test_a_request_of_the_crm_is_carried_out_only_while_it_is_current() -> None:
     seen = Timelines()
-    seen.in_crm("other", Entry("request", "by hand", at(0), "calls-requested", "", "Ada", {"to": "second"}))
+    seen.in_crm("other", IncidentEntry("request", "by hand", at(0), "calls-requested", "", "Ada", {"to": "second"}))
 
     def outcome(seconds: float, log: list[CallRecord] | None) -> list[str]:
         found = call_rules.requested(seen.incidents, log, IDS, at(seconds))
-        return [each.text if isinstance(each, Entry) else each.request_id for each in found]
+        return [each.text if isinstance(each, IncidentEntry) else each.request_id for each in found]
 
     begun = CallRecord("request", at(1), "second", "Ada", "")
     assert outcome(1, []) == ["request"]

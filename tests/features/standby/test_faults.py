@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch
+from threefold.features.failover.agent_beacon import SiteAgentStatus
+from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep
 from threefold.features.failover.switching.switch_words import why_waiting
 from threefold.features.standby.differences import address_notes
 from threefold.features.standby.position import StandbyPosition
@@ -18,7 +18,9 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-AGENT = AgentStatus("cloud", "run", 1, NOW.isoformat(), "host", "machine", 1, "protected", "standby", copy_ready=True)
+AGENT = SiteAgentStatus(
+    "cloud", "run", 1, NOW.isoformat(), "host", "machine", 1, "protected", "standby", copy_ready=True
+)
 
 
 def _position(at: int, wait_event: str | None) -> StandbyPosition:
@@ -62,7 +64,9 @@ def test_repeated_ends_are_a_fault_until_the_replay_gets_further() -> None:
         (replace(AGENT, at=(NOW - timedelta(minutes=1)).isoformat()), "office", "cloud", True),
     ],
 )
-def test_a_standby_that_cannot_take_over_is_a_fault(agent: AgentStatus, active: str, warm: str, present: bool) -> None:
+def test_a_standby_that_cannot_take_over_is_a_fault(
+    agent: SiteAgentStatus, active: str, warm: str, present: bool
+) -> None:
     finding, *_ = of_standbys({"cloud": agent}, NOW, active=active, warm=warm)
     assert (finding.id, finding.is_fault) == ("standby/cloud", present)
 
@@ -76,8 +80,8 @@ def test_a_standby_on_a_different_machine_is_a_fault_until_it_is_promoted() -> N
 
 @pytest.mark.parametrize("kind", [StepKind.STOPPED, StepKind.FENCED, StepKind.PROMOTING, StepKind.SERVING])
 def test_every_step_has_a_reason_to_wait(kind: StepKind) -> None:
-    order = Step(StepKind.ORDERED, "", "", 0, {"to": "cloud", "source": "office", "planned": True, "agent": True})
-    switch = Switch(1, (order, Step(kind, "", "", 0, {"end": "0/10"})), 2)
+    order = SwitchStep(StepKind.ORDERED, "", "", 0, {"to": "cloud", "source": "office", "planned": True, "agent": True})
+    switch = Switch(1, (order, SwitchStep(kind, "", "", 0, {"end": "0/10"})), 2)
     assert "the agent at cloud is silent" in why_waiting(switch, None)
     assert "the agent at office is silent" in why_waiting(Switch(1, (order,), 1), None)
     assert why_waiting(switch, replace(AGENT, role="switching"))[0].startswith("cloud ")

@@ -15,7 +15,7 @@ from tests.support.storage.files import keeping, memory_set, write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Link, WrittenSet, found_in
 from tests.support.waiting import until
 from threefold.features.standby import files_copy
-from threefold.features.standby.files_copy import CopyState, FilesCopy
+from threefold.features.standby.files_copy import FilesCopy, FilesCopyState
 from threefold.features.standby.files_place import CopyPlace
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.progress import NoProgress
@@ -72,7 +72,7 @@ async def test_it_follows_changes_and_fetches_nothing_again_after_a_restart(site
     site.written.stores, source = memory_set("docs"), site.folder / "source"
     copy = site.start()
     await copy.update()
-    assert (copy.state, copy.fault) == (CopyState.NOT_STORED, None)
+    assert (copy.state, copy.fault) == (FilesCopyState.NOT_STORED, None)
     write_files(source, {"a/1": b"one", "b/1": b"old"})
     async with keeping(site.written.stores, source) as agent:
         await copy.update()

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from threefold.features.undo.records_results import WRITES, Outcome, RestoreRequest, TableReport, UndoRequest
+from threefold.features.undo.records_results import WRITES, RestoreRequest, RowOutcome, TableReport, UndoRequest
 from threefold.features.undo.web.form_queries import parse_query
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
@@ -55,8 +55,8 @@ def test_invalid_fields_are_explained(kind: str, fields: dict[str, str], message
     assert error.value.hint
 
 
-@pytest.mark.parametrize("outcome", Outcome)
-def test_the_pages_show_every_outcome(outcome: Outcome) -> None:
+@pytest.mark.parametrize("outcome", RowOutcome)
+def test_the_pages_show_every_outcome(outcome: RowOutcome) -> None:
     (group,) = outcome_groups(asdict(TableReport("t", **{outcome: 3})), applied=False)
     assert (group["count"], group["writes"]) == (3, outcome in WRITES)
 

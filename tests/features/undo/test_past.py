@@ -18,8 +18,8 @@ from tests.support.postgres.cluster import BOTH, SUPERUSER
 from tests.support.processes import has_ended
 from tests.support.undo.site import SILENT, records_site, transaction_id
 from tests.support.waiting import until
-from threefold.features.undo.past.past_copy import Login, PastCopy
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.past.past_copy import PastCopy, PastLogin
+from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.parsing.time_text import iso
 
@@ -100,7 +100,7 @@ async def test_the_copy_opens_on_an_unusual_server(major, megabytes):
 
 async def test_a_role_that_cannot_log_in_is_reported_when_the_whole_log_is_replayed(here):
     await here.records.release()
-    past, login = here.records._past, Login("postgres", 5, ["absent"], {})
+    past, login = here.records._past, PastLogin("postgres", 5, ["absent"], {})
     stored = await past.open(SILENT)
     with spy(PastCopy, "_connect") as attempts, pytest.raises(Unavailable, match='role "absent" does not exist'):
         await past._at(stored, await stored.position_at(await here.now()), login, frozenset(), SILENT)
@@ -280,14 +280,14 @@ async def test_find_allows_accents_if_no_row_has_the_words_as_typed(here):
 async def test_find_scans_a_large_table_in_parallel_and_folds_only_texts(here):
     await here.sql("""CREATE TABLE large (id int PRIMARY KEY, v text) WITH (fillfactor = 10);
         INSERT INTO large SELECT n, repeat('Word ', 99) FROM generate_series(1, 1200) n; ANALYZE large""")
-    plans, rows = [], Session.rows
+    plans, rows = [], UndoSession.rows
 
     async def explaining(session, query, *params):
         if "FROM ONLY public.large" in query:
             plans.append(str(await rows(session, f"EXPLAIN {query}")))
         return await rows(session, query, *params)
 
-    with patch.object(Session, "rows", explaining):
+    with patch.object(UndoSession, "rows", explaining):
         (match,) = (await here.records.find(SILENT, "word 1199", await here.now(), "large")).rows
     (plan,) = plans
     assert (match.key, "Parallel Seq Scan" in plan, plan.count("lower(")) == ("1199", True, 1)

@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 
 from threefold.features.undo.records_results import TableCounts
-from threefold.features.undo.tables import Catalog, ForeignKey, Table
+from threefold.features.undo.tables import DatabaseCatalog, ForeignKey, UserTable
 from threefold.features.undo.undo_words import summary_of_counts
 
 _NAMES = ("companies", "customers", "orders", "order_items", "res_partner", "status", "notes", "users", "teams")
 _REFERENCES = "customers>companies orders>customers order_items>orders users>teams teams>users notes>notes"
 
 
-def _catalog() -> Catalog:
-    tables = {name: Table(oid, "public", name, False, True, frozenset(), False) for oid, name in enumerate(_NAMES)}
+def _catalog() -> DatabaseCatalog:
+    tables = {name: UserTable(oid, "public", name, False, True, frozenset(), False) for oid, name in enumerate(_NAMES)}
     for child, parent in (each.split(">") for each in _REFERENCES.split()):
         ForeignKey("", tables[child], tables[parent], {}).attach()
-    return Catalog([*tables.values(), Table(99, "old", "notes", False, True, frozenset(), False)])
+    return DatabaseCatalog([*tables.values(), UserTable(99, "old", "notes", False, True, frozenset(), False)])
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from tests.support.monitoring.simulation import KEYRING, NAMES, WAITING, Node, World, world
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import outlast
-from threefold.features.failover.agent_beacon import AgentStatus, write_agent
+from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.health.facts import fact_cache
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.site_faults import Archiver, SiteFaults
@@ -195,7 +195,7 @@ async def test_a_standby_that_does_not_replay_is_reported_once(world, monkeypatc
         found = []
         for _ in range(0, seconds, 5):
             at = world.clock.now().isoformat()
-            status = AgentStatus("cloud", "run", 1, at, "", "", 1, "protected", "standby", copy_ready=ready)
+            status = SiteAgentStatus("cloud", "run", 1, at, "", "", 1, "protected", "standby", copy_ready=ready)
             await write_agent(world.stores, status, KEYRING, world.clock)
             found += await world.after(5)
         return [each for each in found if each.startswith("standby")]

@@ -15,7 +15,7 @@ from tests.support.storage.memory import MemoryStore
 from threefold.cli.shared import common
 from threefold.cli.shared.output import Output
 from threefold.cli.status.summary import protection_lines
-from threefold.features.drill.reports.drill_schedule import History
+from threefold.features.drill.reports.drill_schedule import DrillHistory
 from threefold.health.checks import processes
 from threefold.health.checks import receivers as receiver_checks
 from threefold.health.rules.health_settings import setup_of
@@ -37,7 +37,7 @@ def _items(folder: Path, host: SetupHost, stores: tuple[str, ...] = CLOUDS, syst
     text = f'[system]\nname = "crm"\ndsn = "host=db"\n{system}\n[keys]\nmaster = "file:key"\n'
     text += "".join(f'[[store]]\nname = "S{number}"\n{each}\n' for number, each in enumerate(stores, 1))
     (config := folder / "threefold.toml").write_text(text)
-    return {item.key: item for item in decide(load(config), config, host, [], History())}
+    return {item.key: item for item in decide(load(config), config, host, [], DrillHistory())}
 
 
 def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.virtual_time import virtual_time
 from tests.support.waiting import forever
-from threefold.features.drill.reports.drill_schedule import DrillSchedule, History
+from threefold.features.drill.reports.drill_schedule import DrillHistory, DrillSchedule
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.schedule import JOBS, Job, Schedule
 from threefold.kernel.clock import SystemClock
@@ -90,7 +90,7 @@ async def test_the_first_drill_runs_in_the_first_night(tmp_path: Path) -> None:
     began, drills = CLOCK.now(), list[datetime]()
 
     async def execute(job: Job) -> str:
-        if job.verb == "drill run" and DrillSchedule(Drill().every).due(History(), CLOCK.now()).run:
+        if job.verb == "drill run" and DrillSchedule(Drill().every).due(DrillHistory(), CLOCK.now()).run:
             drills.append(CLOCK.now())
         return "done"
 

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.storage.memory import MemoryStore
-from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
@@ -116,7 +116,7 @@ async def test_a_store_that_returns_is_filled_and_votes_from_the_next_epoch() ->
     setup.stores["S1"].objects[object_keys.epoch_key(1)] = b'{"writer": "other"}'
     setup.third.objects[object_keys.FORMAT] = _FORMAT.encode()
     order, damaged = key_of(1, 0), key_of(1, 1)
-    step = Step(StepKind.ORDERED, "other", "2026-11-24T20:00:00+00:00", 0.0, {"to": "cloud"})
+    step = SwitchStep(StepKind.ORDERED, "other", "2026-11-24T20:00:00+00:00", 0.0, {"to": "cloud"})
     setup.stores["S1"].objects[order] = encode(step, order, _KEYRING, bytes(12))
     setup.stores["S1"].objects[damaged] = setup.stores["S1"].objects[order]
     with pytest.raises(NewEpochError):

@@ -11,7 +11,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING as STORED
 from tests.support.storage.stored_data import create_stored_data
 from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader import store_replacement
@@ -88,7 +88,7 @@ async def test_an_interrupted_last_filling_can_be_repeated() -> None:
 
 def _step(author: str) -> tuple[str, bytes]:
     key = key_of(1, 0)
-    step = Step(StepKind.ORDERED, author, "2026-11-24T20:00:00+00:00", 0.0, {"to": "cloud", "source": "office"})
+    step = SwitchStep(StepKind.ORDERED, author, "2026-11-24T20:00:00+00:00", 0.0, {"to": "cloud", "source": "office"})
     return key, encode(step, key, KEYRING, bytes(12))
 
 

@@ -12,7 +12,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.system.simulation.world import World, run_immediately
 from threefold.features.failover.switching.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
-from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput
@@ -50,7 +50,7 @@ def test_the_newest_notice_is_found_on_any_remaining_store() -> None:
 @pytest.mark.parametrize("pair", [("S1", "S3"), ("S2", "S3"), ("S1", "S2")])
 def test_the_journal_refuses_decisions_by_two_of_the_old_stores(pair: tuple[str, ...]) -> None:
     world, key = _world(), key_of(1, 0)
-    body = encode(Step(StepKind.ORDERED, "us", "", 0.0, {"to": "x", "source": ""}), key, KEYRING, bytes(12))
+    body = encode(SwitchStep(StepKind.ORDERED, "us", "", 0.0, {"to": "x", "source": ""}), key, KEYRING, bytes(12))
     for store in pair:
         world.stores[store].put(key, body, 0.0)
     decision_stores = DecisionStores(OLD_THREE, KEYRING)
@@ -87,7 +87,7 @@ def _run_with_reply(world: World, procedure: Generator[Any, Any, Any], answer: b
 def test_a_store_with_an_unknown_notice_has_no_vote(answer: bytes | Unknown) -> None:
     """During a replacement, the replies of S1 and S2 are missing or damaged. S2 and S3 must not decide a step."""
     world, key = _world(), key_of(1, 0)
-    body = encode(Step(StepKind.ORDERED, "us", "", 0.0, {"to": "x", "source": ""}), key, KEYRING, bytes(12))
+    body = encode(SwitchStep(StepKind.ORDERED, "us", "", 0.0, {"to": "x", "source": ""}), key, KEYRING, bytes(12))
     decision_stores = DecisionStores(OLD_THREE, KEYRING)
     run_immediately(world, put_announcement(JOINT, KEYRING), OLD_THREE)
     with pytest.raises(TimeoutError):

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.support.storage.memory import MemoryStore
 from threefold.features.failover.switching.step_consensus import DecisionStores, read_settled
-from threefold.features.failover.switching.switch_steps import Step, StepKind, encode, key_of
+from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, UnknownMasterKey
@@ -141,7 +141,7 @@ async def test_beacons_and_the_journal_report_an_outdated_key_file_from_two_stor
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
     foreign = bytes(12) + BOTH.sealer("beacon").seal(b"{}", nonce=bytes(12), header=LEADER.encode())
     key = key_of(1, 0)
-    step = Step(StepKind.ORDERED, "a", "now", 0.0)
+    step = SwitchStep(StepKind.ORDERED, "a", "now", 0.0)
     for count, (name, store) in enumerate(stores.items(), start=1):
         store.objects[object_keys.FORMAT] = Format(7, OLD.key_id, name).encode()
         store.objects[LEADER] = foreign

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from threefold.features.failover.agent_beacon import AgentStatus
-from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch
+from threefold.features.failover.agent_beacon import SiteAgentStatus
+from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.leader_beacon import LeaderStatus
 
@@ -17,7 +17,9 @@ _ORDER = ("ordered", "fenced", "promoting", "serving", "protected")
 def switch_until(last: str, number: int = 1, *, step_s: float = 1, **order: Any) -> Switch:
     facts = {"ordered": {"to": "cloud", "source": "office", "reason": "a test", **order}, "fenced": {"end": "0/5000"}}
     kinds = enumerate(_ORDER[: _ORDER.index(last) + 1])
-    steps = tuple(Step(StepKind(kind), "a test", AT, index * step_s, facts.get(kind, {})) for index, kind in kinds)
+    steps = tuple(
+        SwitchStep(StepKind(kind), "a test", AT, index * step_s, facts.get(kind, {})) for index, kind in kinds
+    )
     return Switch(number, steps, len(steps))
 
 
@@ -26,5 +28,5 @@ def leader_status(**changes: Any) -> LeaderStatus:
     return replace(LeaderStatus(1, "w", "dr", "dr", 1, 1, AT, "streaming", "", 1, 1, end, end, "sync", 0), **changes)
 
 
-def agent_status(site: str = "cloud", role: str = "standby", **changes: Any) -> AgentStatus:
-    return replace(AgentStatus(site, "", 0, AT, "dr", "", 0, "", role, copy_ready=role == "standby"), **changes)
+def agent_status(site: str = "cloud", role: str = "standby", **changes: Any) -> SiteAgentStatus:
+    return replace(SiteAgentStatus(site, "", 0, AT, "dr", "", 0, "", role, copy_ready=role == "standby"), **changes)

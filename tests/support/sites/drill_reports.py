@@ -16,8 +16,8 @@ from tests.support.ports import free_port
 from tests.support.processes import Storage
 from tests.support.service.command import Done, threefold, write_secret
 from threefold.features.drill import drill_result as facts
-from threefold.features.drill.drill_result import Check, DrillResult
-from threefold.features.drill.reports.archive import Kept, ReportArchive
+from threefold.features.drill.drill_result import DrillCheck, DrillResult
+from threefold.features.drill.reports.archive import KeptReport, ReportArchive
 from threefold.features.drill.reports_wiring import archive_of
 from threefold.settings.components import open_parts
 from threefold.settings.sections.sections import load
@@ -31,35 +31,37 @@ def drill_result(outcome: facts.Outcome = "passed", days_ago: float = 0, recover
     at, output = began.isoformat(), "restored 12 files\n<script>alert(1)</script>\n"
     digest = sha256(output.encode()).hexdigest()
     steps = (
-        facts.Step("recover", "Recover the newest state", at, recovery_s, "passed", output, digest),
-        facts.Step("application", "Check the application", at, 1.5, outcome, output, digest),
+        facts.DrillStep("recover", "Recover the newest state", at, recovery_s, "passed", output, digest),
+        facts.DrillStep("application", "Check the application", at, 1.5, outcome, output, digest),
     )
     return DrillResult(
         id=f"{began:%Y%m%dT%H%M%SZ}-{next(_IDS):04x}",
         outcome=outcome,
         began_at=at,
         ended_at=(began + timedelta(minutes=1)).isoformat(),
-        scope=facts.Scope("crm", "default", "dr-1", ("S1", "S2", "S3"), ("crm",), 18, "0.1.0", "7", "Łucja Żak", at),
+        scope=facts.DrillScope(
+            "crm", "default", "dr-1", ("S1", "S2", "S3"), ("crm",), 18, "0.1.0", "7", "Łucja Żak", at
+        ),
         criteria=facts.Criteria("The main site is flooded.", at, 900, 0, "the plan", ("Every check passes.",)),
         participants=(facts.Participant("Lead of the board", "Ada Admin"),),
-        failure=None if outcome == "passed" else facts.Failure("application", "the login was refused", "check it"),
+        failure=None if outcome == "passed" else facts.DrillFailure("application", "the login was refused", "check it"),
         estimate=facts.Estimate(60, 2**30, 2**34, 2**28, 0.02, "USD"),
         steps=steps,
         phases=(facts.Phase("restore", "Restore the snapshot", recovery_s),),
         recovery_seconds=recovery_s,
-        recovery_point=facts.RecoveryPoint(
+        recovery_point=facts.ReachedPoint(
             "snap-1", at, "0/5000100", "0/5000100", at, 4096, 31, (facts.Write("0/50000F0", at, 771),), 0, (), 0.0
         ),
-        integrity=facts.Integrity(
-            (Check("Foreign keys", True, "14 constraints hold", 0.2),),
+        integrity=facts.IntegrityResult(
+            (DrillCheck("Foreign keys", True, "14 constraints hold", 0.2),),
             (facts.TableResult("crm", "crm.contacts", 12345, "9f" * 16),),
             (facts.ForeignKeyResult("crm", "orders", "orders_customer", "customers", 2, False),),
         ),
-        application=(Check("Log in, read and write", outcome == "passed", "as the owner"),),
-        contact_centre=(Check("Customers can be reached", True, "311 by e-mail"),),
-        isolation=facts.Isolation(("No network route",), (Check("Connection to the primary", True, "refused"),)),
-        clean_up=(Check("The copy is removed", True),),
-        cost=facts.Cost((facts.StoreUse("S1", 40, 2**28, 0, 0.02),), 0.02, "USD", 2**30, "list prices"),
+        application=(DrillCheck("Log in, read and write", outcome == "passed", "as the owner"),),
+        contact_centre=(DrillCheck("Customers can be reached", True, "311 by e-mail"),),
+        isolation=facts.Isolation(("No network route",), (DrillCheck("Connection to the primary", True, "refused"),)),
+        clean_up=(DrillCheck("The copy is removed", True),),
+        cost=facts.DrillCost((facts.StoreUse("S1", 40, 2**28, 0, 0.02),), 0.02, "USD", 2**30, "list prices"),
         deviations=(facts.Deviation("The partner agreement has ended.", "Emil Employee", "2031-01-25"),),
         objectives=(facts.Objective("Recovery time", "15 min", f"{recovery_s} s", True),),
     )
@@ -109,7 +111,7 @@ provider = "own-{store.name}"
         async with open_parts(load(self.config)) as parts:
             yield archive_of(parts)
 
-    async def keep(self, result: DrillResult | None = None) -> Kept:
+    async def keep(self, result: DrillResult | None = None) -> KeptReport:
         async with self.archive() as archive:
             return await archive.keep(result or drill_result())
 

@@ -23,7 +23,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
 from tests.support.waiting import TimedOut
-from threefold.features.failover.agent_beacon import AgentStatus, read_agent
+from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
 from threefold.features.failover.switching.switch_steps import Switch
 from threefold.host.up.shutdown import stop_agent
 from threefold.postgres.server.process import Server
@@ -95,9 +95,9 @@ strict = {str(self.strict).lower()}
         await self.ready(site, within, process)
         return process
 
-    async def ready(self, site: str = AWAY, within: float = HANG_S, process: Process | None = None) -> AgentStatus:
+    async def ready(self, site: str = AWAY, within: float = HANG_S, process: Process | None = None) -> SiteAgentStatus:
         beats: set[int] = set()
-        seen: list[AgentStatus] = []
+        seen: list[SiteAgentStatus] = []
 
         async def fine() -> bool:
             if process is not None and process.code is not None:
@@ -114,7 +114,7 @@ strict = {str(self.strict).lower()}
         )
         return seen[-1]
 
-    async def status(self, site: str = AWAY) -> AgentStatus | None:
+    async def status(self, site: str = AWAY) -> SiteAgentStatus | None:
         async with self.here.parts() as parts:
             return await read_agent(parts.stores, site, parts.keyring)
 

@@ -26,12 +26,12 @@ from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import AS_AFTER
 from threefold.features.undo.past.transaction_images import RecordImages, TransactionImages
 from threefold.features.undo.records_results import Author
-from threefold.features.undo.tables import Catalog
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import DatabaseCatalog
+from threefold.features.undo.undo_session import UndoSession
 from threefold.features.undo.write import screening, statements
 from threefold.features.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
 from threefold.features.undo.write.triggers import TriggerEffects, TriggerTrial
-from threefold.features.undo.write.write_preparation import Scope
+from threefold.features.undo.write.write_preparation import WriteScope
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.wal import readers as wal_readers
@@ -73,7 +73,7 @@ def _intercepted(connection: psycopg.AsyncConnection, interceptor: Interceptor) 
 class _Snapshots:
     """Implements the part of `PastCopy` that `TransactionImages` uses."""
 
-    def __init__(self, primary: Cluster, commit: TransactionEnd, before: Session, after: Session) -> None:
+    def __init__(self, primary: Cluster, commit: TransactionEnd, before: UndoSession, after: UndoSession) -> None:
         self.folder = SimpleNamespace(path=primary.folder)
         self._sessions = {commit.start: before, commit.end: after}
         self._position = commit.start
@@ -82,14 +82,14 @@ class _Snapshots:
         self._position = position
 
     @asynccontextmanager
-    async def session(self, login) -> AsyncIterator[Session]:
+    async def session(self, login) -> AsyncIterator[UndoSession]:
         yield self._sessions[self._position]
 
 
 class Engine:
     """``client``: the application's connection."""
 
-    def __init__(self, primary: Cluster, client: psycopg.Connection, live: Session, past: Session) -> None:
+    def __init__(self, primary: Cluster, client: psycopg.Connection, live: UndoSession, past: UndoSession) -> None:
         self.primary = primary
         self.client = client
         self.backend = live.connection.info.backend_pid
@@ -97,7 +97,7 @@ class Engine:
         self._past = past
         self._files = ExitStack()
         self._images: TransactionImages | RecordImages | None = None
-        self._catalog: Catalog | None = None
+        self._catalog: DatabaseCatalog | None = None
 
     def schema_changed(self) -> None:
         self._catalog = None
@@ -121,10 +121,10 @@ class Engine:
         """Takes back the recorded transaction."""
         catalog, images = await self._live_catalog(), list(self._images.tables.values())
         if choice.restore:
-            scope = Scope(images, catalog, restore=True)
+            scope = WriteScope(images, catalog, restore=True)
         else:
             table = catalog.named(choice.table) if choice.table else None
-            scope = Scope(images, catalog, table, choice.keys, choice.remove_created)
+            scope = WriteScope(images, catalog, table, choice.keys, choice.remove_created)
         audit = AuditFile(self.primary.folder / "audit.jsonl", SystemClock())
         order = WriteOrder(scope, "test", Author("test"), apply, None, datetime.now(UTC))
         with _intercepted(self._live.connection, interceptor) if interceptor else nullcontext():
@@ -143,7 +143,7 @@ class Engine:
         self._images = self._files.enter_context(closing(images))
         await images.read((await read_catalog(self._past)).named(choice.table), choice.keys)
 
-    async def _live_catalog(self) -> Catalog:
+    async def _live_catalog(self) -> DatabaseCatalog:
         self._catalog = self._catalog or await read_catalog(self._live)
         return self._catalog
 
@@ -161,7 +161,7 @@ def connect(primary: Cluster, database: str = "postgres") -> psycopg.Connection:
 async def open_engine(primary: Cluster, database: str = "postgres") -> AsyncIterator[Engine]:
     async with AsyncExitStack() as stack:
         client = stack.enter_context(closing(connect(primary, database)))
-        sessions = [await Session.connect(primary.dsn(dbname=database)) for _ in range(2)]
+        sessions = [await UndoSession.connect(primary.dsn(dbname=database)) for _ in range(2)]
         for session in sessions:
             stack.push_async_callback(session.close)
         yield stack.enter_context(closing(Engine(primary, client, *sessions)))

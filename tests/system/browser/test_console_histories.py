@@ -8,7 +8,7 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.world import browser_user
 from tests.support.console import console
 from tests.support.sites.diverged import diverged, stop_protection
-from threefold.features.console.recovered_copies import Copy
+from threefold.features.console.recovered_copies import RecoveredCopy
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -36,4 +36,4 @@ async def test_the_chosen_history_is_recovered(browser: Browser) -> None:
                 assert [each.read_text() for each in here.home.glob("console/copies/**/offer")] == ["morning"]
             finally:
                 for each in here.home.glob("console/copies/crm/*"):
-                    Copy(each).remove()
+                    RecoveredCopy(each).remove()

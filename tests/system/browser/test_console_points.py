@@ -20,7 +20,7 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.sites import attachments
 from tests.support.sites.protect_process import HANG_S, Site, site
 from tests.support.waiting import until
-from threefold.features.console.recovered_copies import Copy
+from threefold.features.console.recovered_copies import RecoveredCopy
 from threefold.features.undo.alerts.beacon import Alert, WatchState, write_state
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
@@ -45,11 +45,11 @@ async def here() -> AsyncIterator[Site]:
                 copy.remove()
 
 
-def _copies(here: Site) -> list[Copy]:
-    return [Copy(each) for each in here.home.glob("console/copies/crm/*")]
+def _copies(here: Site) -> list[RecoveredCopy]:
+    return [RecoveredCopy(each) for each in here.home.glob("console/copies/crm/*")]
 
 
-def _paths_in(copy: Copy) -> list[str]:
+def _paths_in(copy: RecoveredCopy) -> list[str]:
     with psycopg.connect(host="127.0.0.1", port=copy.port, user=SUPERUSER, password=PASSWORD, dbname="postgres") as db:
         assert db.execute("SHOW listen_addresses").fetchone() == ("127.0.0.1",)
         return [path for (path,) in db.execute("SELECT path FROM shop.attachments")]
@@ -154,7 +154,7 @@ async def test_a_stopped_recovery_leaves_no_server_and_no_folder(here: Site, sta
     """The command is held when its server runs."""
     async with console(here) as running:
         job = await running.start("recover")
-        copy = Copy(here.home / "console/copies/crm" / Path(job).name)
+        copy = RecoveredCopy(here.home / "console/copies/crm" / Path(job).name)
         await until(lambda: copy.runs, "the copy's server", every=0.005)  # the command ends soon afterwards
         command = psutil.Process(int((here.home / "console/jobs/crm" / copy.id / "pid").read_text()))
         command.send_signal(signal.SIGSTOP)

@@ -16,10 +16,10 @@ from tests.system.simulation.leader import PROCESS_TIMEOUT_S, Client
 from tests.system.simulation.wal import Primary, Timeline
 from threefold.features.failover.switching.step_consensus import decide, read_switches
 from threefold.features.failover.switching.switch_steps import (
-    Step,
     StepKind,
     Switch,
     Switches,
+    SwitchStep,
     encode,
     key_of,
     may_follow,
@@ -60,7 +60,7 @@ class _JournalClient(Client):
     def _write_step(self, number: int, k: int, kind: StepKind, facts: dict[str, Any]) -> Generator[Any, Any, Any]:
         key = key_of(number, k)
         nonce = self.world.rng.randbytes(12)
-        body = encode(Step(kind, self.name, "", 0.0, facts), key, self.run.decision_stores.keyring, nonce)
+        body = encode(SwitchStep(kind, self.name, "", 0.0, facts), key, self.run.decision_stores.keyring, nonce)
         return (yield from decide(self.run.decision_stores, key, body))
 
     def _order(self, switches: Switches) -> Generator[Any, Any, Switch]:

@@ -54,7 +54,7 @@ def catch_up(given: CatchUpOptions) -> None:
     gc.freeze()  # shortens the exit
 
 
-async def _catch_up(given: CatchUpOptions, opened: _Source, logins: list[str], timeout_s: float) -> run.Result:
+async def _catch_up(given: CatchUpOptions, opened: _Source, logins: list[str], timeout_s: float) -> run.CatchUpResult:
     try:
         async with open_replica(given.data_dir, logins) as replica, opened as source:
             if not (given.force or _started_by_patroni()):
@@ -63,7 +63,7 @@ async def _catch_up(given: CatchUpOptions, opened: _Source, logins: list[str], t
     except Unavailable as error:
         message = f"the replica may lack confirmed commits: {error.message}"
         if given.if_unavailable is IfUnavailable.PROMOTE:
-            return run.Result("unavailable", warnings=(message,))
+            return run.CatchUpResult("unavailable", warnings=(message,))
         hint = "`threefold status` shows the stores and DRaaS servers; to promote anyway, add --if-unavailable promote"
         raise Unavailable(message, hint=hint) from None
 
@@ -81,7 +81,7 @@ def _started_by_patroni() -> bool:
     return False
 
 
-def _sentence(result: run.Result) -> str:
+def _sentence(result: run.CatchUpResult) -> str:
     if result.outcome != "caught_up":
         return "The replica may be promoted without a catch-up."
     added = f"\n{size(result.written_bytes)} of WAL came from the log." if result.written_bytes else ""

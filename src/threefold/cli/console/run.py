@@ -22,8 +22,8 @@ from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.shared.common import ask_passphrase, execute
 from threefold.cli.shared.find_settings import all_systems
 from threefold.features.console import access_links as console_folder
-from threefold.features.console.access_links import Links, Role
-from threefold.features.console.console_state import Console
+from threefold.features.console.access_links import ConsoleRole, Links
+from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.jobs.launcher import Jobs
 from threefold.features.console.shown_systems import Systems
 from threefold.host.systemd.notify import notify_ready
@@ -77,7 +77,7 @@ def woken_console() -> KeptConsole | None:
     return kept
 
 
-async def sleep_when_idle(console: Console, kept: KeptConsole, supervisor: NotifySocket) -> None:
+async def sleep_when_idle(console: RunningConsole, kept: KeptConsole, supervisor: NotifySocket) -> None:
     """Become the sleeping program when the console has no visitor and no work. Returns if that cannot start."""
     command = python_command("threefold", *sys.argv[1:], flags=["-P"])
     variables = {**supervisor.variables, _ASLEEP: str(kept.listener), _KEPT: json.dumps(asdict(kept))}
@@ -92,7 +92,7 @@ async def sleep_when_idle(console: Console, kept: KeptConsole, supervisor: Notif
                     become(command, variables, (kept.listener, kept.lock))
 
 
-async def until_idle(console: Console) -> None:
+async def until_idle(console: RunningConsole) -> None:
     """Wait until the last request is long ago, and the console's work has ended."""
     clock = console.clock
     requests = 0
@@ -136,7 +136,7 @@ def _setup(given: ConsoleOptions) -> _Setup:
 
 def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
     if given.replace_link:
-        Links(setup.folder).replace(Role(given.replace_link))
+        Links(setup.folder).replace(ConsoleRole(given.replace_link))
     runs = is_locked(setup.folder / console_folder.LOCK)
     url = (runs and console_folder.last_url(setup.folder)) or setup.section.url(given.listen)
     links = _links(setup.folder, url)
@@ -181,13 +181,13 @@ async def _serve_again(given: ConsoleOptions, kept: KeptConsole) -> None:
         await serve(_console(given, kept, None), listener, kept.public_url, certificate, notify_ready)
 
 
-def _console(given: ConsoleOptions, kept: KeptConsole, opener: Opener | None) -> Console:
+def _console(given: ConsoleOptions, kept: KeptConsole, opener: Opener | None) -> RunningConsole:
     """Assemble the console. Under a supervisor it may sleep, unless it has a passphrase to keep or further work."""
     folder = Path(kept.folder)
     clock = SystemClock()
     files = all_systems if kept.system is None else {kept.system: given.config.absolute()}.copy
     jobs = Jobs(folder, _environment(given, opener))
-    running = Console(folder, Systems(files, opener, clock), given.all_systems, jobs, Links(folder), clock)
+    running = RunningConsole(folder, Systems(files, opener, clock), given.all_systems, jobs, Links(folder), clock)
     supervisor = NotifySocket()
     has_further_work = given.with_plan or given.with_records_api is not None
     if supervisor.address and opener is None and not has_further_work:
@@ -220,7 +220,7 @@ def _environment(given: ConsoleOptions, opener: Opener | None) -> dict[str, str]
 
 def _links(folder: Path, url: str) -> dict[str, str]:
     links = Links(folder)
-    return {"url": url} | {f"{role}_link": f"{url}/{links.secret(role)}" for role in Role}
+    return {"url": url} | {f"{role}_link": f"{url}/{links.secret(role)}" for role in ConsoleRole}
 
 
 def _link_lines(links: Mapping[str, str]) -> list[str]:

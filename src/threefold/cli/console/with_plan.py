@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.shared.running_plan import RunningPlan
-from threefold.features.console.console_state import Console
+from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.plan_site import plan_site_of
 from threefold.health.monitor.endpoint import parse_address
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -15,7 +15,7 @@ from threefold.settings.web_listener import certificate_of, listener_of
 from threefold.ui.web import server
 
 
-def add_plan(console: Console, given: ConsoleOptions) -> None:
+def add_plan(console: RunningConsole, given: ConsoleOptions) -> None:
     """The service and the link fail separately: with a busy port, the plan is still saved. Raises BadInput."""
     if given.all_systems:
         raise BadInput("--with-plan and --all exclude each other", hint="run `threefold plan serve` for each system")

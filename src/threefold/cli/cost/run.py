@@ -18,7 +18,7 @@ from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import table
 from threefold.features.cost.cost_report import CONFIGURED, CostReport, compared_store, facts
-from threefold.features.cost.measurements import YEAR_S, Flow
+from threefold.features.cost.measurements import YEAR_S, YearlyTraffic
 from threefold.features.cost.measuring import measure_cost
 from threefold.features.cost.model import lost_changes, requests_cost, total
 from threefold.features.cost.objectives import Objectives, PricedPlan, cheapest
@@ -134,7 +134,7 @@ def _data_loss(report: CostReport) -> str:
     return f"the last {short(report.plan.rpo_s)} may be lost, at least {money(lost)} changes"
 
 
-def _total_flow(report: CostReport) -> Flow:
+def _total_flow(report: CostReport) -> YearlyTraffic:
     return total({f"{store} {purpose}": flow for store, purposes in report.measured.flows.items()
                   for purpose, flow in purposes.items()})  # fmt: skip
 
@@ -150,12 +150,12 @@ def _count(number: float) -> str:
 
 def _purposes(report: CostReport) -> Table:
     """What the requests are for, over all stores."""
-    by_purpose: dict[str, tuple[Flow, float]] = {}
+    by_purpose: dict[str, tuple[YearlyTraffic, float]] = {}
     providers = dict(zip(report.plan.stores, report.plan.providers, strict=True))
     for store, purposes in report.measured.flows.items():
         provider = providers[store]
         for purpose, flow in purposes.items():
-            flow_before, cost = by_purpose.get(purpose, (Flow(), 0.0))
+            flow_before, cost = by_purpose.get(purpose, (YearlyTraffic(), 0.0))
             by_purpose[purpose] = (flow_before.plus(flow), cost + requests_cost(flow, provider))
     rows = _rows("Requests by purpose (all stores, per day)", "purpose", "puts", "gets", "lists", "sent", "read",
                  "a year", money_at=(1, 2, 3, 4, 5, 6))  # fmt: skip

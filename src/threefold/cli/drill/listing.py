@@ -11,8 +11,8 @@ from rich.console import RenderableType
 from threefold.cli.drill.options import ListOptions
 from threefold.cli.shared.words import table
 from threefold.features.drill.reports import report_words
-from threefold.features.drill.reports.archive import Inventory, ReportArchive
-from threefold.features.drill.reports.drill_schedule import Due, History, day_of
+from threefold.features.drill.reports.archive import KnownReports, ReportArchive
+from threefold.features.drill.reports.drill_schedule import DrillHistory, Due, day_of
 from threefold.features.drill.reports_wiring import archive_of
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.words import plural
@@ -39,7 +39,7 @@ async def list_reports(given: ListOptions) -> None:
     given.output.result(facts, *_lines(archive.folder, inventory, due))
 
 
-async def _read(given: ListOptions) -> tuple[ReportArchive, Inventory, Due]:
+async def _read(given: ListOptions) -> tuple[ReportArchive, KnownReports, Due]:
     async with given.open("look") as parts:
         archive = archive_of(parts)
         inventory = await archive.inventory()
@@ -52,10 +52,10 @@ async def _read(given: ListOptions) -> tuple[ReportArchive, Inventory, Due]:
             await archive.fetch(inventory)
             if inventory.trouble:
                 raise Unavailable(f"cannot fetch the reports: {inventory.trouble}", hint="run `threefold store status`")
-        return archive, inventory, archive.schedule.due(History.of(inventory.ordered), parts.clock.now())
+        return archive, inventory, archive.schedule.due(DrillHistory.of(inventory.ordered), parts.clock.now())
 
 
-def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableType]:
+def _lines(folder: Path, inventory: KnownReports, due: Due) -> Iterator[RenderableType]:
     summaries = inventory.ordered
     if not summaries:
         yield "No report of a drill was found." if inventory.trouble or inventory.warnings else "No drill has run yet."
@@ -63,7 +63,7 @@ def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableT
         yield "  Run them regularly: threefold drill schedule"
         return
     yield _table(inventory)
-    history = History.of(summaries)
+    history = DrillHistory.of(summaries)
     if history.failed:
         yield f"[red]Drill {history.failed.number} failed[/] at {history.failed.failure}"
     else:
@@ -77,7 +77,7 @@ def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableT
         yield "To have all reports here and in the stores: threefold drill list --fetch"
 
 
-def _table(inventory: Inventory) -> RenderableType:
+def _table(inventory: KnownReports) -> RenderableType:
     shown = table("#", "date", "plan", "outcome", "recovery", "lost", "deviations", "kept", spare=("plan",))
     for each in inventory.ordered:
         shown.add_row(

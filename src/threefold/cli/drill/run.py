@@ -20,9 +20,9 @@ from threefold.cli.shared.progress import BarProgress
 from threefold.features.cost.price_table import prices_of
 from threefold.features.drill import result_words, workspace
 from threefold.features.drill.drill_result import DrillResult
-from threefold.features.drill.drill_runner import Drill
+from threefold.features.drill.drill_runner import DrillRunner
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
-from threefold.features.drill.reports.archive import Kept
+from threefold.features.drill.reports.archive import KeptReport
 from threefold.features.drill.reports_wiring import archive_of
 from threefold.features.drill.result_words import needs
 from threefold.features.drill.setup import DrillSetup
@@ -90,7 +90,7 @@ async def _is_due(parts: Components, output: Output) -> bool:
 
 
 async def _estimate(setup: DrillSetup, output: Output) -> None:
-    result = await Drill(setup, NoProgress(), lambda _: None).estimate()
+    result = await DrillRunner(setup, NoProgress(), lambda _: None).estimate()
     if (estimate := result.estimate) is not None:
         facts = {"dry_run": True, "estimate": asdict(estimate), "criteria": asdict(result.criteria)}
         facts["timing"] = result.timing and asdict(result.timing)
@@ -102,7 +102,7 @@ async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
     with ExitStack() as signals:
         with output.progress() as progress:
             show_failure = partial(progress.close, failed=True) if isinstance(progress, BarProgress) else lambda: None
-            drill = Drill(setup, progress, lambda estimate: progress.note(needs(estimate)), show_failure)
+            drill = DrillRunner(setup, progress, lambda estimate: progress.note(needs(estimate)), show_failure)
             signals.enter_context(_interruptible(drill))
             if killed := await drill.left_over():
                 report = await archive.keep(killed)
@@ -118,7 +118,7 @@ async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
 
 
 @contextmanager
-def _interruptible(drill: Drill) -> Iterator[None]:
+def _interruptible(drill: DrillRunner) -> Iterator[None]:
     """A signal fails the drill. Further ones do not interrupt the clean-up and the report."""
     loop = asyncio.get_running_loop()
     handled = [number for number in _SIGNALS if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN]
@@ -131,7 +131,7 @@ def _interruptible(drill: Drill) -> Iterator[None]:
             loop.remove_signal_handler(number)
 
 
-def _show(result: DrillResult, kept: Kept, unmatched: list[str], output: Output) -> None:
+def _show(result: DrillResult, kept: KeptReport, unmatched: list[str], output: Output) -> None:
     """Print the result of a drill, and raise an error if it has not passed.
 
     ``unmatched`` holds the files that failed a check, which the report does not name.

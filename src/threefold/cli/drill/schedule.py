@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from threefold.cli.drill.options import ScheduleOptions
-from threefold.features.drill.reports.drill_schedule import History, day_of
+from threefold.features.drill.reports.drill_schedule import DrillHistory, day_of
 from threefold.features.drill.reports_wiring import archive_of, schedule_of
 from threefold.host.systemd.roles import Role
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
@@ -41,7 +41,7 @@ async def schedule(given: ScheduleOptions) -> None:
         inventory = await archive_of(parts).inventory()
     if inventory.trouble:
         given.output.warn(f"{inventory.trouble}, so only the reports on this machine count")
-    facts = _facts(settings, given.config.absolute(), History.of(inventory.ordered))
+    facts = _facts(settings, given.config.absolute(), DrillHistory.of(inventory.ordered))
     given.output.result(facts, *_lines(settings, given.config, facts))
 
 
@@ -97,7 +97,7 @@ def _change_settings(config: Path, changes: dict[str, str | date | None]) -> Set
     return load(config)
 
 
-def _facts(settings: Settings, config: Path, history: History) -> dict[str, Any]:
+def _facts(settings: Settings, config: Path, history: DrillHistory) -> dict[str, Any]:
     rules, now = schedule_of(settings), SystemClock().now()
     due, overdue_at = rules.due(history, now), rules.overdue_at(history.passed_at)
     timers = (unit for unit in installed_units(SYSTEM_UNITS) if unit.role is Role.DRILL and ".timer" in unit.name)

@@ -24,7 +24,7 @@ from threefold.features.drill.reports.report_verification import (
     verify_with_stores,
 )
 from threefold.features.drill.reports.report_words import reservation
-from threefold.features.drill.reports.signed_files import PublicKey, Signer, public_keys_in
+from threefold.features.drill.reports.signed_files import PublicKey, ReportSigner, public_keys_in
 from threefold.features.drill.reports_wiring import archive_of, reports_folder
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
@@ -70,7 +70,7 @@ async def public_key(given: PublicKeyOptions) -> None:
     settings = given.settings
     async with open_stores(settings) as (stores, _, clock):
         keyring = await load_keyring(settings, stores, clock, opener=given.opener, ask=ask_opener)
-    signer = Signer(keyring.activated(), settings.system.name)
+    signer = ReportSigner(keyring.activated(), settings.system.name)
     keys, text = signer.public_keys[::-1], signer.public_keys_text
     if given.file is not None:
         secret_file.write_new(given.file, text)

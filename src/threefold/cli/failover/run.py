@@ -23,7 +23,7 @@ from threefold.features.failover.switching import switch_words
 from threefold.features.failover.switching.switch import AbandonedError
 from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_request import check_request, order_facts, refusal
-from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch
+from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep
 from threefold.features.failover.switching.switch_words import QUIET_S, acting_site, why_waiting
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
@@ -198,7 +198,7 @@ class _StepPrinter:
         self._printed = len(switch.steps)
 
 
-def step_facts(step: Step) -> dict[str, Any]:
+def step_facts(step: SwitchStep) -> dict[str, Any]:
     return {"step": step.kind, "seconds": step.seconds, "at": step.at, "by": step.by, "facts": dict(step.facts)}
 
 

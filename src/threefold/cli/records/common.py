@@ -22,7 +22,7 @@ from threefold.cli.shared.output import Output
 from threefold.features.undo.names import parse_moment
 from threefold.features.undo.records_results import AuditEntry
 from threefold.features.undo.records_service import RecordsService
-from threefold.features.undo.undo_session import LoginRejected, NeedsLogin, PasswordRequired, RoleLogin
+from threefold.features.undo.undo_session import NeedsLogin, PasswordRequired, RoleLogin, RoleLoginRejected
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
@@ -72,7 +72,7 @@ class LoginDialogue:
 
     def _role(self, error: NeedsLogin) -> str:
         """The role of --role is kept while only its password is missing or wrong."""
-        if self._role_is_given and self.login and isinstance(error, LoginRejected) and not error.remedy:
+        if self._role_is_given and self.login and isinstance(error, RoleLoginRejected) and not error.remedy:
             return self.login.role
         if error.remedy:
             _say(f"Log in with another role, or {error.remedy}")

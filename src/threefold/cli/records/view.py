@@ -24,10 +24,10 @@ from threefold.features.undo.records_results import (
     ExampleRow,
     FilesReport,
     FileState,
-    LeftOut,
+    LeftOutRows,
     LoggedChange,
-    Outcome,
     RowHistory,
+    RowOutcome,
     SearchResult,
     TableReport,
     WriteReport,
@@ -153,7 +153,7 @@ def _table(table: TableReport, limit: int) -> Lines:
         yield from _text(f"left to triggers: {', '.join(table.left_to_triggers)}", 2, "dim")
 
 
-def _left_out(tables: Sequence[LeftOut], limit: int) -> Lines:
+def _left_out(tables: Sequence[LeftOutRows], limit: int) -> Lines:
     if tables:
         yield ""
         yield _Line("Left out: other rows of this transaction, which stay as it left them", "bold")
@@ -196,7 +196,7 @@ def _example(row: ExampleRow) -> Lines:
             yield from _steps(value.column, [value.was, value.now, value.becomes], kept)
         if len(row.values) > _VALUES:
             yield _Line(f"      and {plural(len(row.values) - _VALUES, 'more column')}", "dim")
-    elif row.outcome is not Outcome.DELETED_SINCE or not row.key:
+    elif row.outcome is not RowOutcome.DELETED_SINCE or not row.key:
         values = ((value.column, value.was if row.existed else value.now) for value in row.values)
         yield from _text(_listed(values, row.key), 6)
 

@@ -44,7 +44,7 @@ from threefold.storage.stores.connecting.policy import Role
 if TYPE_CHECKING:
     from threefold.features.managed_database.assessment import CopyCondition
     from threefold.features.managed_database.config import SourceConfig
-    from threefold.features.managed_database.copy_promotion import Promotion
+    from threefold.features.managed_database.copy_promotion import PromotionResult
     from threefold.features.managed_database.rows.compare import TableComparison
     from threefold.kernel.output.finding import Finding
 
@@ -111,7 +111,7 @@ def comparison_lines(results: list[TableComparison], skipped: list[str]) -> list
     return [rows, "Some tables are changing or not copied: threefold source status" if skipped else "All are equal."]
 
 
-def promotion_lines(done: Promotion) -> list[str]:
+def promotion_lines(done: PromotionResult) -> list[str]:
     if done.already:
         return [f"Database {escape(done.database)} is already promoted."]
     at = time_of(done.complete_at)

@@ -13,7 +13,7 @@ from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.cli.standby.options import StandbyOptions
 from threefold.features.failover.failover_wiring import agent_of, lock_data_dir
-from threefold.features.failover.site_agent import Agent
+from threefold.features.failover.site_agent import SiteAgent
 from threefold.features.standby.patroni_replica import make_replica
 from threefold.features.standby.standby_restore import CopyDeps
 from threefold.health.monitor.monitor_wiring import Monitors, monitoring
@@ -116,7 +116,7 @@ class _AgentRun:
         self._monitors = monitors
         self._reload = reload
         self._stop = stop
-        self.agent: Agent | None = None
+        self.agent: SiteAgent | None = None
 
     @property
     def had_copy(self) -> bool:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.cli.shared.output import Output
-from threefold.features.console.access_links import LOCK, Links, Role, last_url, note_url
+from threefold.features.console.access_links import LOCK, ConsoleRole, Links, last_url, note_url
 from threefold.host.init.create import free_ports
 from threefold.host.init.ports import port_problem
 from threefold.host.up.restarts import RestartCallbacks
@@ -54,10 +54,10 @@ class UpConsole:
         while not last_url(self._folder) and child and child.running and clock.monotonic() < deadline:
             await clock.sleep(_POLL_S)
         url = last_url(self._folder) if is_locked(self._folder / LOCK) else ""
-        facts = {"url": url or None} | {f"{role}_link": None for role in Role}
+        facts = {"url": url or None} | {f"{role}_link": None for role in ConsoleRole}
         with suppress(ThreefoldError, OSError):
             if url and self._output.may_show_secrets:
-                facts |= {f"{role}_link": f"{url}/{Links(self._folder).secret(role)}" for role in Role}
+                facts |= {f"{role}_link": f"{url}/{Links(self._folder).secret(role)}" for role in ConsoleRole}
         return facts
 
     def lines(self, facts: dict[str, str | None]) -> list[str]:

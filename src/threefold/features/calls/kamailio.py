@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from threefold.features.calls.switch_record import CallRecord, Centre, Destination, Routing, State, other_centre
+from threefold.features.calls.switch_record import CallDestination, CallRecord, Centre, Routing, State, other_centre
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.http_client import NoAnswer, Request, Response, send
 
@@ -43,7 +43,7 @@ class Kamailio:
         states, probed = _group_states(await self._call("dispatcher.list"), self.group)
         named = [(centre, address) for centre, addresses in self.centres.items() for address in addresses]
         destinations = tuple(
-            Destination(centre, address, states.get(address.lower(), "missing"), address.lower() in probed)
+            CallDestination(centre, address, states.get(address.lower(), "missing"), address.lower() in probed)
             for centre, address in named
         )
         known = {address.lower() for _, address in named}

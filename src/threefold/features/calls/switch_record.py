@@ -131,7 +131,7 @@ def holds_at_second(records: Sequence[CallRecord]) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Destination:
+class CallDestination:
     """One address of a centre. "inactive" can end by itself, when the address answers a probe; "disabled" cannot.
 
     ``probed``: it has Kamailio's probing flag.
@@ -150,10 +150,10 @@ class Routing:
     ``others`` holds the active addresses of the group that the settings do not name.
     """
 
-    destinations: tuple[Destination, ...]
+    destinations: tuple[CallDestination, ...]
     others: tuple[str, ...] = ()
 
-    def of(self, centre: Centre) -> list[Destination]:
+    def of(self, centre: Centre) -> list[CallDestination]:
         return [each for each in self.destinations if each.centre == centre]
 
     def receives(self, centre: Centre) -> bool:

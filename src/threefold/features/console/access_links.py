@@ -66,7 +66,7 @@ def _unusable(folder: Path, error: OSError) -> BadInput:
     )
 
 
-class Role(StrEnum):
+class ConsoleRole(StrEnum):
     OPERATOR = "operator"
     VIEWER = "viewer"
 
@@ -75,7 +75,7 @@ class Links:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
-    def secret(self, role: Role) -> str:
+    def secret(self, role: ConsoleRole) -> str:
         """Creates a missing one. Raises BadInput, Refused, Damaged."""
         if not os.path.lexists(self._file(role)):
             try:
@@ -88,17 +88,17 @@ class Links:
             raise Damaged(f"{self._file(role)} has no valid secret", hint=f"threefold console --replace-link {role}")
         return text
 
-    def replace(self, role: Role) -> None:
+    def replace(self, role: ConsoleRole) -> None:
         secret_file.replace(self._file(role), _new_secret())
         self._give_to_owner(role)
 
-    def role_of(self, given: str) -> Role | None:
-        return next((role for role in Role if matches(given, self.secret(role))), None)
+    def role_of(self, given: str) -> ConsoleRole | None:
+        return next((role for role in ConsoleRole if matches(given, self.secret(role))), None)
 
-    def _file(self, role: Role) -> Path:
+    def _file(self, role: ConsoleRole) -> Path:
         return self._folder / f"{role}.secret"
 
-    def _give_to_owner(self, role: Role) -> None:
+    def _give_to_owner(self, role: ConsoleRole) -> None:
         """root may print the links of a service that has another user."""
         owner = self._folder.stat()
         if os.geteuid() == 0:

@@ -17,8 +17,8 @@ from starlette.routing import Mount
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
-from threefold.features.console.access_links import Links, Role
-from threefold.features.console.console_state import Console
+from threefold.features.console.access_links import ConsoleRole, Links
+from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.console_visit import Visit
 from threefold.features.console.pages import (
     action_page,
@@ -78,13 +78,13 @@ def _check_link(links: Links, request: Request) -> Denial | None:
         return Denial(
             403, "the link is wrong, or was replaced", "on its host, `threefold console --link` prints the link"
         )
-    if role is not Role.OPERATOR and request.method not in {"GET", "HEAD"}:
+    if role is not ConsoleRole.OPERATOR and request.method not in {"GET", "HEAD"}:
         return Denial(403, "the viewer's link changes nothing", "open the operator's link")
     request.scope.update(path=f"/{rest.rstrip('/')}", state={"role": role, "root": f"/{secret}"})
     return None
 
 
-def create_app(console: Console, exposure: Exposure) -> ASGIApp:
+def create_app(console: RunningConsole, exposure: Exposure) -> ASGIApp:
     routes = [
         *(route for page in _PAGES for route in page.ROUTES),
         Mount("/static", StaticFiles(directory=assets.STATIC)),

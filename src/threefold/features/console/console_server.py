@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.features.console.console_app import create_app
-from threefold.features.console.console_state import Console
+from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.records_site import remove_abandoned_copies
 from threefold.features.console.restored_files import keep_removing_expired, restored_folders
 from threefold.kernel.errors import ThreefoldError
@@ -24,7 +24,7 @@ _MAX_PAUSE_S: Final = 30.0
 
 
 async def serve(
-    console: Console,
+    console: RunningConsole,
     listener: socket.socket,
     public_url: str | None,
     certificate: tuple[Path, Path] | None,
@@ -42,14 +42,14 @@ async def serve(
         )
 
 
-async def _run_further_work(console: Console) -> None:
+async def _run_further_work(console: RunningConsole) -> None:
     async with asyncio.TaskGroup() as tasks:
         for name, work in console.also.items():
             tasks.create_task(_keep_running(console, name, work))
         await asyncio.Event().wait()
 
 
-async def _keep_running(console: Console, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+async def _keep_running(console: RunningConsole, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
     pause = _MIN_PAUSE_S
     while True:
         try:

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Console:
+class RunningConsole:
     """The state of a running console, which all requests share.
 
     ``several`` says that it serves all systems of the host. ``also`` holds further listeners and background work. Each

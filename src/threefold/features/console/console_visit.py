@@ -12,10 +12,10 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.routing import Route
 
-from threefold.features.console.access_links import Role
-from threefold.features.console.console_state import Console
+from threefold.features.console.access_links import ConsoleRole
+from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.console_words import TERMS
-from threefold.features.console.shown_systems import System
+from threefold.features.console.shown_systems import ShownSystem
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.hints import Shell, as_typed
 from threefold.kernel.output.user_shell import any_shell
@@ -35,13 +35,13 @@ class Visit:
     request: Request
 
     @property
-    def console(self) -> Console:
-        console: Console = self.request.app.state.console
+    def console(self) -> RunningConsole:
+        console: RunningConsole = self.request.app.state.console
         return console
 
     @property
     def is_operator(self) -> bool:
-        return self.request.state.role is Role.OPERATOR
+        return self.request.state.role is ConsoleRole.OPERATOR
 
     @property
     def root(self) -> str:
@@ -54,7 +54,7 @@ class Visit:
         return str(self.request.path_params.get("system", ""))
 
     @property
-    def system(self) -> System:
+    def system(self) -> ShownSystem:
         """Return the system that the request's path names. Raises NotFound."""
         return self.console.systems.named(self.system_name)
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.features.failover import failover_health
-from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.health.rules.cause_words import what_happened
 from threefold.health.rules.causes import Event, events_of
 from threefold.health.status.system_status import ProtectionStatus, Sites
@@ -37,7 +37,7 @@ def _cause_of(event: Event) -> Finding:
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class OfferedAction:
     """A button. ``path`` is below the overview. ``why`` is the sentence that goes with it when it leads."""
 
     label: str
@@ -56,28 +56,28 @@ class Offers:
     ``lead`` is None if no action of the console helps in this state.
     """
 
-    lead: Offer | None
-    others: tuple[Offer, ...] = ()
+    lead: OfferedAction | None
+    others: tuple[OfferedAction, ...] = ()
 
 
-GO_ON: Final = Offer(
+GO_ON: Final = OfferedAction(
     "Let work go on unprotected",
     "/actions/go-on",
     "If the repair takes long, users can save without the stores. A loss of the site would then lose that work.",
 )
-RECOVER: Final = Offer(
+RECOVER: Final = OfferedAction(
     "Recover the application",
     "/actions/recover-application",
     "The database does not answer. If its server is lost, bring the database and the files back from the stores.",
 )
-FAIL_OVER: Final = Offer(
+FAIL_OVER: Final = OfferedAction(
     "Fail over", "/actions/failover", "The database does not work. The standby at the other site can take over."
 )
-SWITCH: Final = Offer("Follow the switch", "/sites")
-STORES: Final = Offer("See the stores", "/stores")
-SNAPSHOT: Final = Offer("Take a snapshot", "/actions/snapshot")
-DRILL: Final = Offer("Run a drill", "/actions/drill")
-COPY: Final = Offer("Recover a copy", "/points")
+SWITCH: Final = OfferedAction("Follow the switch", "/sites")
+STORES: Final = OfferedAction("See the stores", "/stores")
+SNAPSHOT: Final = OfferedAction("Take a snapshot", "/actions/snapshot")
+DRILL: Final = OfferedAction("Run a drill", "/actions/drill")
+COPY: Final = OfferedAction("Recover a copy", "/points")
 _OF_HINT: Final = {"threefold store status": STORES, "threefold snapshot": SNAPSHOT}
 
 
@@ -122,7 +122,7 @@ def receives_changes(status: ProtectionStatus) -> bool:
     return seen is not None and seen.lives and seen.state in _RECEIVING
 
 
-def ready_standby(sites: Sites) -> AgentStatus | None:
+def ready_standby(sites: Sites) -> SiteAgentStatus | None:
     """The current report of a standby that can take over."""
     others = [
         each for name, each in failover_health.reporting(sites).items() if sites.active and name != sites.active.site
@@ -134,7 +134,7 @@ def _answers(status: ProtectionStatus) -> bool:
     return status.commits is not None and status.commits.problems is not None
 
 
-def _remedy(status: ProtectionStatus) -> Offer | None:
+def _remedy(status: ProtectionStatus) -> OfferedAction | None:
     """The console's form of the first hint that has one."""
     return next((_OF_HINT[each.remedy] for each in status.assessment.reasons if each.remedy in _OF_HINT), None)
 

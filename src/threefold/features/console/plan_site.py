@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Final
 
-from threefold.features.console.console_state import Console
-from threefold.features.console.shown_systems import System
+from threefold.features.console.console_state import RunningConsole
+from threefold.features.console.shown_systems import ShownSystem
 from threefold.features.plan.plan_wiring import site_of
 from threefold.features.plan.site import PlanSite
 from threefold.kernel.clock import Clock
@@ -27,7 +27,7 @@ class KeptPlanSite:
     ``running`` returns the site of the plan's service, if this process runs it.
     """
 
-    def __init__(self, system: System, clock: Clock) -> None:
+    def __init__(self, system: ShownSystem, clock: Clock) -> None:
         self.running: Callable[[], PlanSite] | None = None
         self._system = system
         self._clock = clock
@@ -72,7 +72,7 @@ class KeptPlanSite:
         return site
 
 
-def plan_site_of(console: Console, system: System) -> KeptPlanSite:
+def plan_site_of(console: RunningConsole, system: ShownSystem) -> KeptPlanSite:
     def create() -> KeptPlanSite:
         kept = KeptPlanSite(system, console.clock)
         console.resources.push_async_callback(kept.close)

@@ -126,7 +126,7 @@ class NotRecoverable(BadInput):
 
 
 @dataclass(frozen=True, slots=True)
-class PlannedRecovery:
+class RecoveryPreview:
     """What a recovery would do and need, for its preview in the console.
 
     ``files_bytes`` is the present size of the sets, or None if it is unknown. ``may_lack_work`` says that the recovery
@@ -189,7 +189,7 @@ def target_words(target: Target) -> str:
     return "the last one in the stores" if isinstance(target, Latest) else f"`{target}`"
 
 
-async def plan_recovery(parts: Components, target: Target, history: HistoryField) -> PlannedRecovery:
+async def plan_recovery(parts: Components, target: Target, history: HistoryField) -> RecoveryPreview:
     """Plan a recovery to ``target`` for its preview, with its duration and its warnings.
 
     Raises NotRecoverable, and the errors of the command's first step.
@@ -216,7 +216,7 @@ async def plan_recovery(parts: Components, target: Target, history: HistoryField
     warnings = list(filter(None, [points.doubt * is_latest, *points.extent.notes, damage]))
     takes = _takes(Sizes(plan.snapshot.size, plan.wal_bytes, files.count, files.size_bytes), rates, last)
     files_bytes = None if files.unknown else files.size_bytes
-    return PlannedRecovery(plan, files_bytes, takes, warnings, is_latest and bool(points.doubt or points.declared))
+    return RecoveryPreview(plan, files_bytes, takes, warnings, is_latest and bool(points.doubt or points.declared))
 
 
 def refusal_facts(error: ThreefoldError) -> dict[str, Any]:

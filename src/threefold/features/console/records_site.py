@@ -9,16 +9,15 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from threefold.features.console.console_state import Console
-from threefold.features.console.jobs.job_record import OUTPUT, End, Job, Json, State
-from threefold.features.console.shown_systems import System
+from threefold.features.console.console_state import RunningConsole
+from threefold.features.console.jobs.job_record import OUTPUT, ConsoleJob, End, Json, State
+from threefold.features.console.shown_systems import ShownSystem
 from threefold.features.undo.past.past_folders import remove_abandoned
 from threefold.features.undo.records_results import WriteReport
 from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_wiring import open_records, past_copies_folder
 from threefold.features.undo.web import records_access, records_app
-from threefold.features.undo.web.records_jobs import Job as RecordsJob
-from threefold.features.undo.web.records_jobs import JobRunner, OnDemandService, error_json
+from threefold.features.undo.web.records_jobs import JobRunner, OnDemandService, RecordsJob, error_json
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.settings.components import open_parts
@@ -29,7 +28,7 @@ from threefold.ui.web import server
 class RecordsSite:
     """Viewers have their own jobs, so they neither see nor delay those of an operator."""
 
-    def __init__(self, console: Console, system: System, database: str | None = None) -> None:
+    def __init__(self, console: RunningConsole, system: ShownSystem, database: str | None = None) -> None:
         self.database = database
         self._console = console
         self._system = system
@@ -53,12 +52,12 @@ class RecordsSite:
             yield records
 
 
-def records_of(console: Console, system: System, database: str | None = None) -> RecordsSite:
+def records_of(console: RunningConsole, system: ShownSystem, database: str | None = None) -> RecordsSite:
     return console.kept(RecordsSite, system.name, partial(RecordsSite, console, system, database))
 
 
 @contextmanager
-def recorded(console: Console, entry: Job, apply: RecordsJob) -> Iterator[None]:
+def recorded(console: RunningConsole, entry: ConsoleJob, apply: RecordsJob) -> Iterator[None]:
     """Keep an apply in the audit trail, without the values of its rows."""
     with console.jobs.recording(entry):
         state: State = "interrupted"
@@ -79,7 +78,7 @@ def recorded(console: Console, entry: Job, apply: RecordsJob) -> Iterator[None]:
                 log_event("cannot record the end of a job", level="error", job=entry.id, reason=str(error))
 
 
-def add_api(console: Console, database: str) -> None:
+def add_api(console: RunningConsole, database: str) -> None:
     """Answer the CRM at [records] listen, with the jobs and the past copy of the pages. Raises BadInput, Refused."""
     if console.several:
         raise BadInput("--with-records-api needs one system", hint="leave out --all")
@@ -96,7 +95,7 @@ def add_api(console: Console, database: str) -> None:
     console.also["the records API"] = lambda: server.serve_until_cancelled(api, listener.dup(), None)
 
 
-async def remove_abandoned_copies(console: Console) -> None:
+async def remove_abandoned_copies(console: RunningConsole) -> None:
     """A killed console leaves the PostgreSQL of its past copy running."""
     configs = [each.config for each in console.systems.all()]
     removal = asyncio.create_task(asyncio.to_thread(_remove_abandoned, configs))

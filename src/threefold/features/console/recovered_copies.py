@@ -29,7 +29,7 @@ _SHUTDOWN_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class RecoveredCopy:
     folder: Path
 
     @property
@@ -73,26 +73,28 @@ class Copy:
             raise Unavailable(f"cannot delete all of {self.folder}", hint="check its permissions")
 
 
-def copy_for(visit: Visit, job_id: str) -> Copy:
+def copy_for(visit: Visit, job_id: str) -> RecoveredCopy:
     """Return the recovered copy that belongs to a job, existing or not. Raises NotFound for an invalid id."""
-    return Copy(_folder(visit) / visit.console.jobs.folder_of(visit.system_name, job_id).name)
+    return RecoveredCopy(_folder(visit) / visit.console.jobs.folder_of(visit.system_name, job_id).name)
 
 
-def copies_of(visit: Visit) -> list[Copy]:
+def copies_of(visit: Visit) -> list[RecoveredCopy]:
     """Those whose job has ended, the newest first."""
     running = {job.id for job in visit.console.jobs.running(visit.system_name)}
-    found = [Copy(each) for each in _folder(visit).glob("*") if ID.fullmatch(each.name) and each.name not in running]
+    found = [
+        RecoveredCopy(each) for each in _folder(visit).glob("*") if ID.fullmatch(each.name) and each.name not in running
+    ]
     return sorted(found, key=lambda each: each.marker.finished_at, reverse=True)
 
 
-def find_copy(visit: Visit, job_id: str) -> Copy:
+def find_copy(visit: Visit, job_id: str) -> RecoveredCopy:
     """Return the recovered copy of a job. Raises NotFound if it was removed or is not complete yet."""
     if (copy := copy_for(visit, job_id)) not in copies_of(visit):
         raise NotFound("copy not found", hint="it was removed, or its recovery has not ended")
     return copy
 
 
-def free_port(visit: Visit, copy: Copy) -> int:
+def free_port(visit: Visit, copy: RecoveredCopy) -> int:
     """The same port for the same copy, as long as it is free. Raises Unavailable."""
     taken, first = {each.port for each in copies_of(visit)}, int(copy.id, 16) % len(_PORTS)
     for port in chain(_PORTS[first:], _PORTS[:first]):

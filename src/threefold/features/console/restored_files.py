@@ -10,15 +10,15 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from threefold.features.console.console_state import Console
-from threefold.features.console.jobs.job_record import Job, load_job
+from threefold.features.console.console_state import RunningConsole
+from threefold.features.console.jobs.job_record import ConsoleJob, load_job
 
 KEPT_S: Final = 3600.0
 FOLDER: Final = "restored"  # in the job's folder
 _CHECK_INTERVAL_S: Final = 60.0
 
 
-def restored_file(job: Job) -> Path | None:
+def restored_file(job: ConsoleJob) -> Path | None:
     """Return the file that a job has restored, or None unless the job is done and the file is still there."""
     end = job.end()
     with suppress(OSError):
@@ -28,7 +28,7 @@ def restored_file(job: Job) -> Path | None:
     return None
 
 
-def remove_restored(job: Job) -> None:
+def remove_restored(job: ConsoleJob) -> None:
     """Delete what a job has restored, if it is still there. Raises OSError."""
     with suppress(FileNotFoundError):
         shutil.rmtree(job.folder / FOLDER)
@@ -45,7 +45,7 @@ def remove_expired(console_folder: Path, now: datetime) -> None:
             remove_restored(job)
 
 
-async def keep_removing_expired(console: Console) -> None:
+async def keep_removing_expired(console: RunningConsole) -> None:
     while True:
         await asyncio.to_thread(remove_expired, console.folder, console.clock.now())
         await console.clock.sleep(_CHECK_INTERVAL_S)

@@ -41,7 +41,7 @@ _FOLDER_READ_S: Final = 5.0
 _AT_ONCE: Final = 8  # systems of the list; more would use up each other's time limits
 
 
-class Reading(Generic[T]):
+class SharedRead(Generic[T]):
     """Shares the result of a slow read among the console's requests, with one read at a time.
 
     ``value`` is the last result, and None before the first. ``began`` is the monotonic time at which its read began.
@@ -88,7 +88,7 @@ class Reading(Generic[T]):
         self.began = began
 
 
-class System:
+class ShownSystem:
     """One protected system. ``snapshots`` and ``watcher`` are read when a page asks for them."""
 
     def __init__(self, name: str, config: Path, shared: SharedBySystems) -> None:
@@ -98,9 +98,9 @@ class System:
         self._shared = shared
         self._clock = shared.clock
         self._open = OpenSystem(name, config, shared)
-        self._status = Reading(self._measure, shared.clock)
-        self.snapshots = Reading(self._read_snapshots, shared.clock)
-        self.watcher = Reading(self._read_watcher, shared.clock)
+        self._status = SharedRead(self._measure, shared.clock)
+        self.snapshots = SharedRead(self._read_snapshots, shared.clock)
+        self.watcher = SharedRead(self._read_watcher, shared.clock)
 
     @property
     def settings(self) -> Settings:
@@ -194,24 +194,26 @@ class Systems:
     def __init__(self, files: Callable[[], Mapping[str, Path]], opener: Opener | None, clock: Clock) -> None:
         self._files = files
         self._shared = SharedBySystems(clock, opener, _MIN_RARE_S)
-        self._known: dict[str, System] = {}
+        self._known: dict[str, ShownSystem] = {}
         self._listed_at = -inf
         # By whether a system was measured recently: a first measurement takes ten times as long, and must not delay it.
         self._places = {recent: asyncio.Semaphore(_AT_ONCE) for recent in (False, True)}
-        self._rounds: dict[System, asyncio.Task[None]] = {}
+        self._rounds: dict[ShownSystem, asyncio.Task[None]] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
-    def all(self) -> list[System]:
+    def all(self) -> list[ShownSystem]:
         files, self._listed_at = self._files(), self._shared.clock.monotonic()
         for name in self._known.keys() - files.keys():
             task = asyncio.create_task(self._known[name].close())
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
-        self._known = {name: self._known.get(name) or System(name, file, self._shared) for name, file in files.items()}
+        self._known = {
+            name: self._known.get(name) or ShownSystem(name, file, self._shared) for name, file in files.items()
+        }
         self._shared.max_age_s = max(_MIN_RARE_S, _RARE_S_PER_SYSTEM * len(files))
         return list(self._known.values())
 
-    def named(self, name: str) -> System:
+    def named(self, name: str) -> ShownSystem:
         """Return the system with this name. Raises NotFound if the console has none."""
         if name not in self._known:
             self.all()
@@ -219,8 +221,8 @@ class Systems:
             raise NotFound(f"system {name!r} not found", hint="choose one from the list of systems")
         return self._known[name]
 
-    async def measure_all(self, wait_s: float) -> list[tuple[System, ProtectionStatus | None]]:
-        """Each system with what `System.shown` returns after ``wait_s``. The other measurements go on."""
+    async def measure_all(self, wait_s: float) -> list[tuple[ShownSystem, ProtectionStatus | None]]:
+        """Each system with what `ShownSystem.shown` returns after ``wait_s``. The other measurements go on."""
         asked = self._shared.clock.monotonic()
         systems = self.all() if asked - self._listed_at > _FOLDER_READ_S else list(self._known.values())
         for system in systems:
@@ -236,7 +238,7 @@ class Systems:
             task.cancel()
         await asyncio.gather(*(each.close() for each in self._known.values()), *self._closing)
 
-    async def _measure(self, system: System) -> None:
+    async def _measure(self, system: ShownSystem) -> None:
         async with self._places[system.shown(self._shared.clock.monotonic() - _FAULT_SHOWN_S) is not None]:
             await system.measure()
             await system.read_details(watcher=False, wait_s=_FAULT_WAIT_S)

@@ -28,7 +28,7 @@ _MAX_AGE_S: Final = 60.0  # a listing takes a request for every 1000 objects
 
 
 @dataclass(frozen=True, slots=True)
-class Contents:
+class StoredContents:
     """What the stores held at one moment, and the record of the last scrub.
 
     ``stores`` holds the members that were listed completely, and ``silent`` the reason for each other member.
@@ -44,7 +44,7 @@ class Contents:
 
 @dataclass(slots=True)
 class _LastContents:
-    contents: Contents | None = None
+    contents: StoredContents | None = None
     expires: float = 0.0
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -61,7 +61,7 @@ async def answering(visit: Visit) -> AsyncIterator[tuple[Components, Mapping[str
         yield replace(parts, stores=stores), silent
 
 
-async def contents_of(visit: Visit) -> Contents:
+async def contents_of(visit: Visit) -> StoredContents:
     """A recent listing is used again, unless a scrub or repair has run since, or other stores answer."""
     last = visit.console.kept(_LastContents, visit.system_name, _LastContents)
     async with answering(visit) as (parts, silent), last.lock:
@@ -74,13 +74,13 @@ async def contents_of(visit: Visit) -> Contents:
         return last.contents
 
 
-async def _read_contents(parts: Components, silent: Mapping[str, str]) -> Contents:
+async def _read_contents(parts: Components, silent: Mapping[str, str]) -> StoredContents:
     at = parts.clock.now()
     inventory = await take_inventory(parts.stores, parts.keyring, parts.clock, parts.health)
     traffic = await read_traffic(parts.stores, parts.keyring)
     listed = {each.name: each for each in inventory.stores if not each.trouble}
     troubles = {each.name: each.trouble for each in inventory.stores if each.trouble}
-    return Contents(at, listed, {**silent, **troubles}, inventory.scrub, bandwidth(traffic.values()))
+    return StoredContents(at, listed, {**silent, **troubles}, inventory.scrub, bandwidth(traffic.values()))
 
 
 async def newest_locks(parts: Components) -> dict[str, datetime | None] | None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 
-from threefold.features.cost.measurements import DAY_S, YEAR_S, Flow, Growth
+from threefold.features.cost.measurements import DAY_S, YEAR_S, Growth, YearlyTraffic
 from threefold.features.cost.model import MONTHS, requests_cost, retained_data, storage_cost
 from threefold.features.cost.prices import Provider
 from threefold.features.cost.projection import entry_rate, lagging_store, log_write_rate
@@ -19,7 +19,9 @@ from threefold.storage.terms import SPARSE_BEACON_S, StoreTerms
 from threefold.storage.vault.retention import RetentionPolicy
 
 _STORED_SHARE: Final = 0.5  # an assumption of what compression leaves of a database and its WAL
-_UPKEEP_S: Final = Flow(put=0.015, get=0.3, list=0.015)  # a second, to each store (`python -m bench.bill --keys`)
+_UPKEEP_S: Final = YearlyTraffic(
+    put=0.015, get=0.3, list=0.015
+)  # a second, to each store (`python -m bench.bill --keys`)
 _A_WEEK: Final = RetentionPolicy(timedelta(days=7))
 
 
@@ -34,7 +36,7 @@ class PlannedStore:
 
 
 @dataclass(frozen=True, slots=True)
-class Workload:
+class DatabaseActivity:
     """A database's activity. ``commits_s`` counts the commits that write, on average around the clock."""
 
     commits_s: float
@@ -71,7 +73,7 @@ class Forecast:
 
 def forecast(
     stores: Mapping[str, PlannedStore],
-    work: Workload,
+    work: DatabaseActivity,
     *,
     max_lag_s: float | None = None,
     retention: RetentionPolicy = _A_WEEK,
@@ -88,7 +90,7 @@ def forecast(
     stored_bytes = retained_data(grows, retention).bytes
     bills = {}
     for name, each in stores.items():
-        second = _UPKEEP_S.plus(Flow(put=log_write_rate(entries_s, lags=name == lagging) + others_s))
+        second = _UPKEEP_S.plus(YearlyTraffic(put=log_write_rate(entries_s, lags=name == lagging) + others_s))
         bills[name] = StoreBill(
             requests=requests_cost(second.times(YEAR_S), each.provider),
             storage=storage_cost(stored_bytes, grows, each.provider, each.kept_days),
@@ -98,7 +100,7 @@ def forecast(
     return Forecast(bills, lagging, wait_s)
 
 
-def _growth(work: Workload) -> Growth:
+def _growth(work: DatabaseActivity) -> Growth:
     """Estimate the stored sizes. A day changes about as many bytes of the database as it writes WAL."""
     base = work.database_bytes * _STORED_SHARE
     wal_day = work.wal_bytes_day * _STORED_SHARE

@@ -41,7 +41,7 @@ _NOT_RUNNING: Final = {RECOVERY, PROBE}
 
 
 @dataclass(frozen=True, slots=True)
-class Flow:
+class YearlyTraffic:
     """The requests of a year, by billing category, and the bytes to and from a store."""
 
     put: float = 0.0
@@ -51,11 +51,11 @@ class Flow:
     bytes_out: float = 0.0  # to the store
     bytes_in: float = 0.0
 
-    def plus(self, other: Flow) -> Flow:
-        return Flow(*(getattr(self, name) + getattr(other, name) for name in self.__slots__))
+    def plus(self, other: YearlyTraffic) -> YearlyTraffic:
+        return YearlyTraffic(*(getattr(self, name) + getattr(other, name) for name in self.__slots__))
 
-    def times(self, factor: float) -> Flow:
-        return Flow(*(getattr(self, name) * factor for name in self.__slots__))
+    def times(self, factor: float) -> YearlyTraffic:
+        return YearlyTraffic(*(getattr(self, name) * factor for name in self.__slots__))
 
 
 _KINDS: Final = {
@@ -67,8 +67,10 @@ _KINDS: Final = {
 }
 
 
-def flow_of(operation: StoreOperation, count: Count) -> Flow:
-    return Flow(**{_KINDS[operation]: float(count.requests)}, bytes_out=count.bytes_out, bytes_in=count.bytes_in)
+def flow_of(operation: StoreOperation, count: Count) -> YearlyTraffic:
+    return YearlyTraffic(
+        **{_KINDS[operation]: float(count.requests)}, bytes_out=count.bytes_out, bytes_in=count.bytes_in
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +88,7 @@ class Growth:
 
 
 @dataclass(frozen=True, slots=True)
-class Setup:
+class TrafficSetup:
     """The settings that decide which store gets which requests. ``max_lag_s`` is None under durability "sync"."""
 
     terms: Mapping[str, StoreTerms]
@@ -102,14 +104,14 @@ class Measurements:
     """
 
     seconds: float
-    flows: Mapping[str, Mapping[str, Flow]]
+    flows: Mapping[str, Mapping[str, YearlyTraffic]]
     growth: Growth
     entries: float = 0.0
     database_bytes: float = 0.0  # uncompressed
     read_bytes_s: float = 0.0  # the throughput of one connection to a store; 0: not measured
     recovered_s: float | None = None  # the duration of the last recovery
     switched_s: float | None = None  # the duration of the last switchover, until the new site served requests
-    setup: Setup | None = None  # under which the traffic was measured; None: the one that is priced
+    setup: TrafficSetup | None = None  # under which the traffic was measured; None: the one that is priced
     commits_s: float | None = None  # by the primary's statistics; read under async, where entries do not show them
     kept_days: Mapping[str, float] = field(default_factory=dict)  # store → how long deleted objects take room there
 
@@ -128,7 +130,7 @@ class Measurements:
         return any(WARM in purposes for purposes in self.flows.values())
 
 
-def yearly(records: Mapping[str, TrafficRecord], now: datetime) -> tuple[float, dict[str, dict[str, Flow]]]:
+def yearly(records: Mapping[str, TrafficRecord], now: datetime) -> tuple[float, dict[str, dict[str, YearlyTraffic]]]:
     """Extrapolate to a year. Returns the duration of the measurement, and store → purpose → traffic.
 
     The counts of a command that always runs (`PERMANENT_VERBS`) are divided by the time until its last update. Those of
@@ -141,7 +143,7 @@ def yearly(records: Mapping[str, TrafficRecord], now: datetime) -> tuple[float, 
         return 0.0, {}
     whole = max((now - min(begun.values())).total_seconds(), 1.0)
     counted = 0.0
-    found: dict[str, dict[str, Flow]] = {}
+    found: dict[str, dict[str, YearlyTraffic]] = {}
     for verb, since in begun.items():
         record = records[verb]
         days = [counts for day, counts in record.days.items() if day >= f"{first:%Y-%m-%d}"]
@@ -156,7 +158,7 @@ def yearly(records: Mapping[str, TrafficRecord], now: datetime) -> tuple[float, 
                     continue
                 purposes = found.setdefault(store, {})
                 flow = flow_of(operation, count).times(YEAR_S / seconds)
-                purposes[purpose] = purposes.get(purpose, Flow()).plus(flow)
+                purposes[purpose] = purposes.get(purpose, YearlyTraffic()).plus(flow)
     return counted or whole, found
 
 
@@ -194,7 +196,7 @@ class StoreContents:
     files: int = 0
 
 
-def growth(stored: StoreContents, flows: Mapping[str, Flow]) -> Growth:
+def growth(stored: StoreContents, flows: Mapping[str, YearlyTraffic]) -> Growth:
     """The growth of one store. ``flows``: its traffic of a year, by purpose."""
     taken = sorted(stored.snapshots)
     gaps = [(later - before).total_seconds() / DAY_S for before, later in pairwise(taken)]
@@ -202,7 +204,7 @@ def growth(stored: StoreContents, flows: Mapping[str, Flow]) -> Growth:
     # A snapshot is named after its start, and its packs are written later.
     added = sum(size for at, size in stored.packs if len(taken) > 1 and at >= taken[1])
     delta = added / len(gaps) if gaps else 0.0
-    log, segments = flows.get(LOG, Flow()), flows.get(SEGMENTS, Flow())
+    log, segments = flows.get(LOG, YearlyTraffic()), flows.get(SEGMENTS, YearlyTraffic())
     # The headers of small entries can double their size. So the size of segments is used, once there are some.
     wal = segments if segments.put * stored.days / (YEAR_S / DAY_S) >= _MIN_SEGMENTS else log
     short = sum((flows[name].bytes_out for name in _SHORT_LIVED if name in flows), 0.0)
@@ -212,7 +214,7 @@ def growth(stored: StoreContents, flows: Mapping[str, Flow]) -> Growth:
         interval_days=median(gaps) if gaps else 1.0,
         wal_day=wal.bytes_out / (YEAR_S / DAY_S),
         short_lived_day=short / (YEAR_S / DAY_S),
-        overwritten_day=flows.get(BEACONS, Flow()).bytes_out / (YEAR_S / DAY_S),
+        overwritten_day=flows.get(BEACONS, YearlyTraffic()).bytes_out / (YEAR_S / DAY_S),
         other=float(stored.other),
         files=float(stored.files),
     )

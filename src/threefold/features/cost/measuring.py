@@ -12,9 +12,9 @@ from threefold.features.cost.cost_report import CostReport, report_of
 from threefold.features.cost.measurements import (
     DAY_S,
     FIRST_FIGURES_S,
-    Flow,
     Measurements,
     StoreContents,
+    YearlyTraffic,
     bandwidth,
     growth,
     last_recovery,
@@ -80,13 +80,13 @@ async def _measure(parts: Components, priced: tuple[str, ...], notes: list[str])
     seconds, flows = yearly(records, now)
     flows = {name: flows[name] for name in priced if name in flows}
     # A store that lags has few entries, and shows neither their number nor the growth of the log.
-    fullest = max(flows.values(), key=lambda each: each.get(LOG, Flow()).put, default={})
+    fullest = max(flows.values(), key=lambda each: each.get(LOG, YearlyTraffic()).put, default={})
     recovery = last_recovery(records.values())
     return Measurements(
         seconds=seconds,
         flows=flows,
         growth=growth(replace(stored, days=seconds / DAY_S), fullest),
-        entries=fullest.get(LOG, Flow()).put,
+        entries=fullest.get(LOG, YearlyTraffic()).put,
         database_bytes=database_bytes,
         read_bytes_s=bandwidth(records.values()),
         recovered_s=recovery.seconds if recovery else None,

@@ -21,7 +21,7 @@ from functools import lru_cache
 from itertools import pairwise, product
 from typing import Final
 
-from threefold.features.cost.measurements import YEAR_S, Flow, Growth, Measurements, Setup
+from threefold.features.cost.measurements import YEAR_S, Growth, Measurements, TrafficSetup, YearlyTraffic
 from threefold.features.cost.prices import OWN, Prices, Provider
 from threefold.features.cost.projection import traffic_under
 from threefold.kernel.lsn import Lsn
@@ -73,11 +73,11 @@ class ProtectionPlan:
     at_site: frozenset[str] = frozenset()  # the stores that would be lost with the primary's site
 
     @property
-    def setup(self) -> Setup:
+    def setup(self) -> TrafficSetup:
         """Return what decides about the requests of this plan."""
         stores = zip(self.stores, self.providers, strict=True)
         terms = {store: StoreTerms(at.put, store in self.at_site) for store, at in stores}
-        return Setup(terms, None if self.durability == "sync" else self.lag_s, self.standby == "warm")
+        return TrafficSetup(terms, None if self.durability == "sync" else self.lag_s, self.standby == "warm")
 
     def moved_to(self, providers: tuple[Provider, ...]) -> ProtectionPlan:
         """Return this plan with other providers. A new own disk is taken to be at the site if a store is there now."""
@@ -164,12 +164,12 @@ def _summary(number: int, at: datetime) -> Summary:
     return Summary(str(number), "", 0, 18, 0, 1, newest_first, newest_first, at, at, 0, 0)
 
 
-def requests_cost(flow: Flow, at: Provider) -> float:
+def requests_cost(flow: YearlyTraffic, at: Provider) -> float:
     paid = flow.put * at.put + flow.get * at.get + flow.list * at.list + flow.delete * at.delete
     return paid / _MILLION
 
 
-def transfer_cost(flow: Flow, at: Provider, stored_bytes: float) -> float:
+def transfer_cost(flow: YearlyTraffic, at: Provider, stored_bytes: float) -> float:
     free = at.free_egress * stored_bytes / GB * MONTHS
     return max(flow.bytes_in / GB - free, 0.0) * at.egress + flow.bytes_out / GB * at.ingress
 
@@ -239,8 +239,8 @@ def expected_loss(measured: Measurements, choice: ProtectionPlan) -> float:
     return max(lost_changes(measured, choice), (measured.commits_s or 0.0) * choice.rpo_s)
 
 
-def total(purposes: Mapping[str, Flow]) -> Flow:
-    found = Flow()
+def total(purposes: Mapping[str, YearlyTraffic]) -> YearlyTraffic:
+    found = YearlyTraffic()
     for flow in purposes.values():
         found = found.plus(flow)
     return found

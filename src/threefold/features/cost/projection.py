@@ -11,7 +11,7 @@ from dataclasses import replace
 from math import exp
 from typing import Final
 
-from threefold.features.cost.measurements import DAY_S, YEAR_S, Flow, Measurements, Setup
+from threefold.features.cost.measurements import DAY_S, YEAR_S, Measurements, TrafficSetup, YearlyTraffic
 from threefold.storage.quorum.object_keys import BUNDLE_SLOTS
 from threefold.storage.terms import (
     BUNDLE_PERIOD_S,
@@ -32,8 +32,8 @@ _RUNNING_RECORD_S: Final = 15.0  # PostgreSQL follows commits with a record of t
 
 # The requests of an idle warm standby to each store, per second (`python -m bench.idle --keys`).
 # They include those of the leader, which the agent keeps awake.
-_STANDBY_S: Final = Flow(put=1.0, get=0.9, list=0.06)
-_SPARED_STANDBY_S: Final = Flow(put=0.09, get=1.3, list=0.02)  # `python -m bench.bill --cases warm --keys`
+_STANDBY_S: Final = YearlyTraffic(put=1.0, get=0.9, list=0.06)
+_SPARED_STANDBY_S: Final = YearlyTraffic(put=0.09, get=1.3, list=0.02)  # `python -m bench.bill --cases warm --keys`
 _LAGGING_SHARE: Final = 0.5  # a store that got less of the entries has lagged
 
 
@@ -74,7 +74,7 @@ def _gathered(events_s: float, hold_s: float) -> float:
     return events_s / (1 + events_s * hold_s)
 
 
-def traffic_under(measured: Measurements, planned: Setup, store: str) -> dict[str, Flow]:
+def traffic_under(measured: Measurements, planned: TrafficSetup, store: str) -> dict[str, YearlyTraffic]:
     """Return a year's traffic of ``store`` by purpose, if the system had the set-up ``planned``."""
     flows, actual = dict(_store_traffic(measured, store)), measured.setup or planned
     lags = store == lagging_under(measured, planned)
@@ -86,23 +86,23 @@ def traffic_under(measured: Measurements, planned: Setup, store: str) -> dict[st
         flows.pop(WARM, None)
     elif WARM not in flows or _is_spared(planned, store) != _is_spared(actual, store):
         second = _SPARED_STANDBY_S if _is_spared(planned, store) else _STANDBY_S
-        flows[WARM] = second.plus(Flow(bytes_in=measured.growth.wal_day / DAY_S / 3)).times(YEAR_S)
+        flows[WARM] = second.plus(YearlyTraffic(bytes_in=measured.growth.wal_day / DAY_S / 3)).times(YEAR_S)
     return flows
 
 
-def lagging_under(measured: Measurements, planned: Setup) -> str:
+def lagging_under(measured: Measurements, planned: TrafficSetup) -> str:
     """Return the store that gets bundles, or "": as measured with the present stores, and otherwise as predicted."""
     actual = measured.setup or planned
     becomes_sync = planned.max_lag_s is None and actual.max_lag_s is not None  # rare entries do not show who would lag
     if planned.terms != actual.terms or becomes_sync:
         return lagging_store(planned.terms, {})
-    entries = {store: _store_traffic(measured, store).get(LOG, Flow()).put for store in planned.terms}
+    entries = {store: _store_traffic(measured, store).get(LOG, YearlyTraffic()).put for store in planned.terms}
     fewest = min(entries, key=entries.__getitem__)
     has_lagged = planned.terms[fewest].charges and entries[fewest] < _LAGGING_SHARE * max(entries.values())
     return fewest if has_lagged else ""
 
 
-def _entries_s(measured: Measurements, planned: Setup, actual: Setup) -> float:
+def _entries_s(measured: Measurements, planned: TrafficSetup, actual: TrafficSetup) -> float:
     """Return the log's entries a second under the planned durability."""
     entries_s = measured.entries / YEAR_S
     if planned.max_lag_s == actual.max_lag_s:
@@ -112,36 +112,38 @@ def _entries_s(measured: Measurements, planned: Setup, actual: Setup) -> float:
     return predicted if planned.max_lag_s is None else min(predicted, entries_s)
 
 
-def _log_traffic(measured: Measurements, flows: Mapping[str, Flow], entries_s: float, *, lags: bool) -> dict[str, Flow]:
+def _log_traffic(
+    measured: Measurements, flows: Mapping[str, YearlyTraffic], entries_s: float, *, lags: bool
+) -> dict[str, YearlyTraffic]:
     """Predict the writes of the log to one store, and the reads with which the watcher of mass changes follows them."""
     single = 0.0 if lags else entries_s * YEAR_S
     bundles = log_write_rate(entries_s, lags=lags) * YEAR_S - single
     found = {
-        LOG: replace(flows.get(LOG, Flow()), put=single),
-        BUNDLES: replace(flows.get(BUNDLES, Flow()), put=bundles),
+        LOG: replace(flows.get(LOG, YearlyTraffic()), put=single),
+        BUNDLES: replace(flows.get(BUNDLES, YearlyTraffic()), put=bundles),
     }
     if ALERTS in flows and measured.entries:
-        reads = max(each.get(ALERTS, Flow()).get for each in measured.flows.values())
+        reads = max(each.get(ALERTS, YearlyTraffic()).get for each in measured.flows.values())
         found[ALERTS] = replace(flows[ALERTS], get=max(reads - measured.entries, 0.0) + single)
     return found
 
 
-def _is_spared(setup: Setup, store: str) -> bool:
+def _is_spared(setup: TrafficSetup, store: str) -> bool:
     return store == first_to_spare(setup.terms, setup.terms)
 
 
-def _has_few_beacons(setup: Setup, store: str) -> bool:
+def _has_few_beacons(setup: TrafficSetup, store: str) -> bool:
     if setup.is_warm:
         return _is_spared(setup, store)
     return is_frugal(setup.terms, is_async=setup.max_lag_s is not None)
 
 
-def _store_traffic(measured: Measurements, store: str) -> Mapping[str, Flow]:
+def _store_traffic(measured: Measurements, store: str) -> Mapping[str, YearlyTraffic]:
     """The traffic of ``store`` by purpose; if it was not measured, the average of the other stores."""
     if store in measured.flows:
         return measured.flows[store]
-    found: dict[str, Flow] = {}
+    found: dict[str, YearlyTraffic] = {}
     for purposes in measured.flows.values():
         for purpose, flow in purposes.items():
-            found[purpose] = found.get(purpose, Flow()).plus(flow.times(1 / len(measured.flows)))
+            found[purpose] = found.get(purpose, YearlyTraffic()).plus(flow.times(1 / len(measured.flows)))
     return found

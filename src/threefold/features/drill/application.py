@@ -25,8 +25,8 @@ from urllib.parse import quote
 import psycopg
 
 from threefold.features.drill.commands import running
-from threefold.features.drill.drill_copy import Connection, Copy, Login, rows_of
-from threefold.features.drill.drill_result import Check, Isolation, TableResult
+from threefold.features.drill.drill_copy import Connection, DrillCopy, DrillLogin, rows_of
+from threefold.features.drill.drill_result import DrillCheck, Isolation, TableResult
 from threefold.features.drill.sandbox import Sandbox, with_mounts
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
@@ -70,7 +70,7 @@ _ISOLATED_HINT: Final = (
 )
 
 
-class Relay:
+class CountingPort:
     """The port is reserved from the start, and accepts connections after `open`. ``port``: 0 for any."""
 
     def __init__(self, target: str, port: int = 0) -> None:
@@ -254,11 +254,16 @@ def with_application(found: Isolation, wanted: ApplicationCheck, sandbox: Sandbo
 
 
 async def check_command(
-    copy: Copy, wanted: ApplicationCheck, sandbox: Sandbox, files: FileAccess, clock: Clock, say: Callable[[str], None]
-) -> Check:
+    copy: DrillCopy,
+    wanted: ApplicationCheck,
+    sandbox: Sandbox,
+    files: FileAccess,
+    clock: Clock,
+    say: Callable[[str], None],
+) -> DrillCheck:
     login = await copy.login(wanted.database, wanted.user)
     before, began = await _next_transaction(copy), clock.monotonic()
-    async with Relay(copy.socket) as relay:
+    async with CountingPort(copy.socket) as relay:
         await relay.open()
         arguments = ["/bin/sh", "-c", wanted.command or ""]
         variables, ports = _variables(login, relay.port) | files.variables, (relay.port, *wanted.command_ports)
@@ -272,14 +277,16 @@ async def check_command(
     if code != 0:
         ended = f"did not end within {wanted.timeout_s:g} s" if code is None else f"ended with exit code {code}"
         detail = ": ".join(filter(None, (f"the command {ended}", cause_in(output))))
-        return Check(_COMMAND, passed=False, detail=detail, seconds=seconds)
+        return DrillCheck(_COMMAND, passed=False, detail=detail, seconds=seconds)
     if not relay.logins:
         detail = "the command succeeded, but never logged in to the copy; it has to use PGHOST and PGPORT"
-        return Check(_COMMAND, passed=False, detail=detail, seconds=seconds)
+        return DrillCheck(_COMMAND, passed=False, detail=detail, seconds=seconds)
     writes = await _commits_since(copy, before)
     if not writes:
-        return Check(_COMMAND, None, "the command logged in to the copy and succeeded, but committed no write", seconds)
-    return Check(_COMMAND, passed=True, detail=f"exit code 0; {_use(relay.logins, writes)}", seconds=seconds)
+        return DrillCheck(
+            _COMMAND, None, "the command logged in to the copy and succeeded, but committed no write", seconds
+        )
+    return DrillCheck(_COMMAND, passed=True, detail=f"exit code 0; {_use(relay.logins, writes)}", seconds=seconds)
 
 
 def cause_in(output: str) -> str:
@@ -289,7 +296,7 @@ def cause_in(output: str) -> str:
     return (errors or lines or [""])[-1][:300]
 
 
-def _variables(login: Login, port: int) -> dict[str, str]:
+def _variables(login: DrillLogin, port: int) -> dict[str, str]:
     url = f"postgresql://{quote(login.user, safe='')}:{login.password}@{HOST}:{port}/{quote(login.database, safe='')}"
     return {
         "PGHOST": HOST,
@@ -302,15 +309,15 @@ def _variables(login: Login, port: int) -> dict[str, str]:
     }
 
 
-async def check_url(copy: Copy, wanted: ApplicationCheck, clock: Clock, say: Callable[[str], None]) -> Check:
+async def check_url(copy: DrillCopy, wanted: ApplicationCheck, clock: Clock, say: Callable[[str], None]) -> DrillCheck:
     """The page has to fail while the port is closed, and then to succeed with a login and a write in the copy."""
     url = wanted.url or ""
-    async with Relay(copy.socket, wanted.port) as relay:
+    async with CountingPort(copy.socket, wanted.port) as relay:
         worked, answer = await _request(url, min(_WITHOUT_COPY_S, wanted.timeout_s))
         say(f"without the copy: {answer}")
         if worked:
             detail = f"the page works without the copy ({answer}): the instance uses no database, or another one"
-            return Check(_URL, passed=False, detail=detail)
+            return DrillCheck(_URL, passed=False, detail=detail)
         before, began = await _next_transaction(copy), clock.monotonic()
         await relay.open()
         while True:
@@ -321,13 +328,13 @@ async def check_url(copy: Copy, wanted: ApplicationCheck, clock: Clock, say: Cal
         seconds = clock.monotonic() - began
     say(f"with the copy: {answer}")
     if not worked:
-        return Check(_URL, passed=False, detail=f"the page failed: {answer}", seconds=seconds)
+        return DrillCheck(_URL, passed=False, detail=f"the page failed: {answer}", seconds=seconds)
     writes = await _commits_since(copy, before)
     if not (relay.logins and writes):
         detail = f"the page succeeded, but committed no write in the copy ({_use(relay.logins, writes)})"
-        return Check(_URL, passed=False, detail=detail, seconds=seconds)
+        return DrillCheck(_URL, passed=False, detail=detail, seconds=seconds)
     detail = f"the page failed without the copy, and gave {answer} with it; {_use(relay.logins, writes)}"
-    return Check(_URL, passed=True, detail=detail, seconds=seconds)
+    return DrillCheck(_URL, passed=True, detail=detail, seconds=seconds)
 
 
 async def _request(url: str, timeout_s: float) -> tuple[bool, str]:
@@ -340,7 +347,9 @@ async def _request(url: str, timeout_s: float) -> tuple[bool, str]:
     return response.accepted, f"status {response.status}"
 
 
-async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock, tables: Sequence[TableResult] = ()) -> Check:
+async def check_owner(
+    copy: DrillCopy, wanted: ApplicationCheck, clock: Clock, tables: Sequence[TableResult] = ()
+) -> DrillCheck:
     """Where no application has written: a role logs in, reads a table, and commits a transaction.
 
     A failure in a database that the drill has chosen is only a deviation: the database may be an archive.
@@ -355,30 +364,30 @@ async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock, tables
     return replace(check, passed=None, detail=f"{check.detail}; set `database` and `user` in [[drill.plan]]")
 
 
-async def _use_as(login: Login, copy: Copy, clock: Clock) -> Check:
+async def _use_as(login: DrillLogin, copy: DrillCopy, clock: Clock) -> DrillCheck:
     name, database, began = _OWNER, login.database, clock.monotonic()
     try:
         async with await Connection.connect(copy.conninfo(login), autocommit=True) as connection:
             if await rows_of(connection, "SHOW transaction_read_only") == [("on",)]:  # 15 would write a large object
-                return Check(name, passed=False, detail=f"{login.user} in {database}: transactions are read-only")
+                return DrillCheck(name, passed=False, detail=f"{login.user} in {database}: transactions are read-only")
             ((table,),) = await rows_of(connection, _READABLE)
             await rows_of(connection, f"SELECT FROM ONLY {table} LIMIT 1")
             # A large object needs no privilege in a schema, and starts no trigger.
             ((written,),) = await rows_of(connection, "SELECT lo_from_bytea(0, 'drill')")
             same = await rows_of(connection, "SELECT lo_get(%s::oid)", written) == [(b"drill",)]
     except psycopg.Error as error:
-        return Check(name, passed=False, detail=f"{login.user} in {database}: {first_line(error)}")
+        return DrillCheck(name, passed=False, detail=f"{login.user} in {database}: {first_line(error)}")
     back = "it" if same else "another one"
     detail = f"{login.user} read {table} in {database}, wrote a large object, and read {back} back"
-    return Check(name, same, detail, clock.monotonic() - began)
+    return DrillCheck(name, same, detail, clock.monotonic() - began)
 
 
-async def _next_transaction(copy: Copy) -> int:
+async def _next_transaction(copy: DrillCopy) -> int:
     """Return the copy's next transaction id, which grows with every transaction that has written."""
     return int((await copy.rows("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))[0][0])
 
 
-async def _commits_since(copy: Copy, first: int) -> int:
+async def _commits_since(copy: DrillCopy, first: int) -> int:
     """A write that fails or is rolled back takes a number too, and psql can end with 0 after it."""
     return int((await copy.rows(_COMMITTED, first))[0][0])
 

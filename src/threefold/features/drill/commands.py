@@ -26,7 +26,7 @@ _READ_BYTES: Final = 1024 * 1024
 _POLL_S: Final = 0.02
 
 
-class Command:
+class RunningCommand:
     """A running command, and the end of its output."""
 
     def __init__(self, process: subprocess.Popen[bytes], pipe: int) -> None:
@@ -69,7 +69,7 @@ def running(
     *,
     cwd: Path,
     before_exec: Callable[[], None] | None = None,
-) -> Iterator[Command]:
+) -> Iterator[RunningCommand]:
     """Start a command, and kill its group at the end of the block. Its environment has no secret of this process."""
     home = str(private_home(workspace))
     environment = {name: os.environ[name] for name in _INHERITED if name in os.environ}
@@ -90,7 +90,7 @@ def running(
                     process_group=watchdog.pid,
                     preexec_fn=before_exec,  # it makes only system calls
                 )
-            command = Command(process, reading)
+            command = RunningCommand(process, reading)
             loop.add_reader(reading, command.read)
             yield command
         finally:

@@ -12,8 +12,8 @@ from typing import Final
 
 import psycopg
 
-from threefold.features.drill.drill_copy import Connection, Copy, rows_of
-from threefold.features.drill.drill_result import Check, ForeignKeyResult, Integrity, TableResult
+from threefold.features.drill.drill_copy import Connection, DrillCopy, rows_of
+from threefold.features.drill.drill_result import DrillCheck, ForeignKeyResult, IntegrityResult, TableResult
 from threefold.kernel.errors import Damaged
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import first_line
@@ -62,7 +62,7 @@ class _Findings:
         self.unchecked_keys: list[str] = []
 
 
-async def check_integrity(copy: Copy, progress: Progress) -> Integrity:
+async def check_integrity(copy: DrillCopy, progress: Progress) -> IntegrityResult:
     """A damaged table gives a failed check, and the others are still read."""
     found = _Findings()
     for database in copy.databases:
@@ -71,12 +71,12 @@ async def check_integrity(copy: Copy, progress: Progress) -> Integrity:
             await _check_keys(connection, database, found, progress)
     ((has_amcheck, has_checksums),) = await copy.rows(_FEATURES)
     progress.step("amcheck", "checking indexes and rows with amcheck")
-    amcheck = await _amcheck(copy) if has_amcheck else Check("amcheck", None, "the extension is not installed")
+    amcheck = await _amcheck(copy) if has_amcheck else DrillCheck("amcheck", None, "the extension is not installed")
     pages = _page_checksums(found, amcheck, enabled=has_checksums)
     checks = (_row_counts(found, copy.databases), _table_checksums(found), pages, amcheck, *_foreign_keys(found))
     if closed := [name for (name,) in await copy.rows(_CLOSED)]:
-        checks += (Check("Databases that accept no connections", None, f"not checked: {some(closed)}"),)
-    return Integrity(checks, tuple(found.tables), tuple(found.keys))
+        checks += (DrillCheck("Databases that accept no connections", None, f"not checked: {some(closed)}"),)
+    return IntegrityResult(checks, tuple(found.tables), tuple(found.keys))
 
 
 async def _read_tables(connection: Connection, database: str, found: _Findings, progress: Progress) -> None:
@@ -118,14 +118,14 @@ async def _check_keys(connection: Connection, database: str, found: _Findings, p
         progress.advance(1)
 
 
-async def _amcheck(copy: Copy) -> Check:
+async def _amcheck(copy: DrillCopy) -> DrillCheck:
     try:
         answer = await run_amcheck(copy.conninfo(copy.superuser), copy.server.binaries, install=True)
     except Damaged as error:
-        return Check("amcheck", passed=False, detail=error.message)
+        return DrillCheck("amcheck", passed=False, detail=error.message)
     if answer != "passed":
-        return Check("amcheck", None, answer)
-    return Check(
+        return DrillCheck("amcheck", None, answer)
+    return DrillCheck(
         "amcheck",
         passed=True,
         detail="the tables, the catalogs and the B-tree indexes are consistent in "
@@ -133,36 +133,36 @@ async def _amcheck(copy: Copy) -> Check:
     )
 
 
-def _row_counts(found: _Findings, databases: Sequence[str]) -> Check:
+def _row_counts(found: _Findings, databases: Sequence[str]) -> DrillCheck:
     if found.unreadable:
-        return Check("Row counts", passed=False, detail=some(found.unreadable))
+        return DrillCheck("Row counts", passed=False, detail=some(found.unreadable))
     detail = (
         f"rows: {sum(each.rows for each in found.tables):,}; tables: {len(found.tables):,}; databases: {len(databases)}"
     )
     if found.unlogged:
         detail += f"; unlogged tables, which are empty after every recovery: {some(found.unlogged)}"
-    return Check("Row counts", passed=True, detail=detail)
+    return DrillCheck("Row counts", passed=True, detail=detail)
 
 
-def _table_checksums(found: _Findings) -> Check:
+def _table_checksums(found: _Findings) -> DrillCheck:
     if found.unreadable:
-        return Check("Table checksums", passed=False, detail="not every table is readable")
+        return DrillCheck("Table checksums", passed=False, detail="not every table is readable")
     if not found.tables:
-        return Check("Table checksums", None, "no database has a table")
+        return DrillCheck("Table checksums", None, "no database has a table")
     if missing := [f"a row of {each.table} is too large" for each in found.tables if not each.checksum]:
-        return Check("Table checksums", None, some(missing))
-    return Check("Table checksums", passed=True, detail="every value of every table was read")
+        return DrillCheck("Table checksums", None, some(missing))
+    return DrillCheck("Table checksums", passed=True, detail="every value of every table was read")
 
 
-def _page_checksums(found: _Findings, amcheck: Check, *, enabled: bool) -> Check:
+def _page_checksums(found: _Findings, amcheck: DrillCheck, *, enabled: bool) -> DrillCheck:
     if not enabled:
-        return Check("Page checksums", None, "the server has no data checksums; pg_checksums --enable adds them")
+        return DrillCheck("Page checksums", None, "the server has no data checksums; pg_checksums --enable adds them")
     if found.unreadable or amcheck.passed is False:
-        return Check("Page checksums", None, "not every page was read")
-    return Check("Page checksums", passed=True, detail="every page that was read has the right checksum")
+        return DrillCheck("Page checksums", None, "not every page was read")
+    return DrillCheck("Page checksums", passed=True, detail="every page that was read has the right checksum")
 
 
-def _foreign_keys(found: _Findings) -> list[Check]:
+def _foreign_keys(found: _Findings) -> list[DrillCheck]:
     """A key that is NOT VALID does not promise anything for older rows, so its orphans do not fail the drill."""
 
     def orphans(*, validated: bool) -> list[str]:
@@ -174,8 +174,8 @@ def _foreign_keys(found: _Findings) -> list[Check]:
 
     problems, tolerated = orphans(validated=True) + found.unchecked_keys, orphans(validated=False)
     fine = f"checked: {len(found.keys):,}; no {'validated key has a ' if tolerated else ''}row without a parent"
-    checks = [Check("Foreign keys", not problems, some(problems) or (fine if found.keys else "no table has one"))]
-    return checks + ([Check("Foreign keys that are NOT VALID", None, some(tolerated))] if tolerated else [])
+    checks = [DrillCheck("Foreign keys", not problems, some(problems) or (fine if found.keys else "no table has one"))]
+    return checks + ([DrillCheck("Foreign keys that are NOT VALID", None, some(tolerated))] if tolerated else [])
 
 
 def some(problems: Sequence[str]) -> str:

@@ -18,8 +18,8 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.drill.drill_copy import PORT, Connection, Copy, rows_of
-from threefold.features.drill.drill_result import Check, Isolation
+from threefold.features.drill.drill_copy import PORT, Connection, DrillCopy, rows_of
+from threefold.features.drill.drill_result import DrillCheck, Isolation
 from threefold.features.drill.sandbox import Sandbox
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.sql_text import literal
@@ -82,7 +82,7 @@ def described(sandbox: Sandbox, found: Sequence[OutboundConnection] = ()) -> Iso
     return Isolation((*measures, *_IN_DATABASE), (), disabled, tuple(limits))
 
 
-async def disable_connections(copy: Copy, sandbox: Sandbox) -> None:
+async def disable_connections(copy: DrillCopy, sandbox: Sandbox) -> None:
     await copy.rows(_PROGRAMS)
     for database in copy.databases:
         async with copy.session(database) as connection:
@@ -90,10 +90,10 @@ async def disable_connections(copy: Copy, sandbox: Sandbox) -> None:
             await connection.execute(_FUNCTIONS, (not sandbox.seccomp,))
 
 
-async def prove(copy: Copy, sandbox: Sandbox) -> tuple[Check, ...]:
+async def prove(copy: DrillCopy, sandbox: Sandbox) -> tuple[DrillCheck, ...]:
     """Try from inside the copy, as a superuser, to reach listeners that this process opens."""
     if not sandbox.seccomp:
-        return (Check("The copy cannot connect", None, "this machine cannot prevent a superuser's connections"),)
+        return (DrillCheck("The copy cannot connect", None, "this machine cannot prevent a superuser's connections"),)
     folder = copy.workspace.sockets
     with ExitStack() as stack:
         tcp = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -122,7 +122,7 @@ def _subscription(conninfo: str) -> str:
     return f"CREATE SUBSCRIPTION threefold_drill_probe CONNECTION {literal(conninfo)} PUBLICATION probe"
 
 
-async def _attempt(connection: Connection, name: str, listener: socket.socket, statement: str) -> Check:
+async def _attempt(connection: Connection, name: str, listener: socket.socket, statement: str) -> DrillCheck:
     """Passes only if the attempt was made and failed: one that ended earlier proves nothing."""
     listener.setblocking(False)
     arrived = []
@@ -144,7 +144,7 @@ async def _attempt(connection: Connection, name: str, listener: socket.socket, s
         loop.remove_reader(listener)
     accept()
     if arrived:
-        return Check(name, passed=False, detail="the drill's listener received a connection from the copy")
+        return DrillCheck(name, passed=False, detail="the drill's listener received a connection from the copy")
     if not denied:
-        return Check(name, None, f"the attempt could not be made: {answer}")
-    return Check(name, passed=True, detail="the attempt failed, and the drill's listener received no connection")
+        return DrillCheck(name, None, f"the attempt could not be made: {answer}")
+    return DrillCheck(name, passed=True, detail="the attempt failed, and the drill's listener received no connection")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.features.cost.prices import Prices, Provider, guess_note
-from threefold.features.drill.drill_result import Cost, DrillResult, Estimate, StoreUse, Timing
+from threefold.features.drill.drill_result import DrillCost, DrillResult, Estimate, StoreUse, Timing
 from threefold.kernel.output.words import duration, size
 from threefold.recover.estimate.estimate import Sizes, about, measured_times, rates_after, rates_sentences
 from threefold.storage.stores.health import StoreOperation, Traffic
@@ -55,7 +55,7 @@ class FileLoad:
 
 
 @dataclass(frozen=True, slots=True)
-class Workload:
+class DrillWorkload:
     """The amounts of data that a drill has to read, for its estimate.
 
     ``stored_bytes`` is the size of the snapshot's chunks in a store. ``read_bytes_s`` is the throughput of one
@@ -70,7 +70,7 @@ class Workload:
     files: FileLoad = FileLoad()
 
 
-def estimate(work: Workload, timing: Timing, tariff: Tariff, free_bytes: int) -> Estimate:
+def estimate(work: DrillWorkload, timing: Timing, tariff: Tariff, free_bytes: int) -> Estimate:
     files = work.files
     download = work.stored_bytes + work.wal_bytes + files.stored_bytes
     further = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
@@ -100,13 +100,13 @@ def estimate(work: Workload, timing: Timing, tariff: Tariff, free_bytes: int) ->
     )
 
 
-def cost_of(traffic: Iterable[Traffic], tariff: Tariff, disk_bytes: int | None) -> Cost:
+def cost_of(traffic: Iterable[Traffic], tariff: Tariff, disk_bytes: int | None) -> DrillCost:
     counted = list(traffic)
     stores = tuple(
         _use(name, provider, [each for each in counted if each.store == name])
         for name, provider in tariff.providers.items()
     )
-    return Cost(stores, sum(each.money for each in stores), tariff.prices.currency, disk_bytes, tariff.basis)
+    return DrillCost(stores, sum(each.money for each in stores), tariff.prices.currency, disk_bytes, tariff.basis)
 
 
 def _use(name: str, provider: Provider, traffic: list[Traffic]) -> StoreUse:

@@ -68,7 +68,7 @@ _DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datc
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class DrillLogin:
     """A role of the copy, with a password that is valid only there."""
 
     database: str
@@ -96,16 +96,16 @@ def server_options(
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class DrillCopy:
     """A recovered server that runs. ``databases``: all that accept connections."""
 
     server: Server
     workspace: Workspace
-    superuser: Login
+    superuser: DrillLogin
     databases: tuple[str, ...]
 
     @classmethod
-    async def take_over(cls, server: Server, workspace: Workspace) -> Copy:
+    async def take_over(cls, server: Server, workspace: Workspace) -> DrillCopy:
         """Restart the recovered server without background workers, and with the drill's superuser."""
         await server.stop("fast", timeout=3600)  # its checkpoint writes what the replay has left in memory
         user, password = f"threefold_drill_{secrets.token_hex(4)}", secrets.token_hex(16)
@@ -123,14 +123,17 @@ class Copy:
         await server.start()
         databases = tuple(str(row["datname"]) for row in rows)
         return cls(
-            server, workspace, Login("postgres" if "postgres" in databases else databases[0], user, password), databases
+            server,
+            workspace,
+            DrillLogin("postgres" if "postgres" in databases else databases[0], user, password),
+            databases,
         )
 
     @property
     def socket(self) -> str:
         return str(self.workspace.sockets / f".s.PGSQL.{PORT}")
 
-    def address(self, login: Login) -> Mapping[str, str]:
+    def address(self, login: DrillLogin) -> Mapping[str, str]:
         """The connection parameters without the password. They override the variables that libpq reads."""
         return {
             "host": str(self.workspace.sockets),
@@ -145,7 +148,7 @@ class Copy:
             "gssencmode": "disable",
         }
 
-    def conninfo(self, login: Login) -> str:
+    def conninfo(self, login: DrillLogin) -> str:
         return make_conninfo("", **self.address(login), password=login.password)
 
     @asynccontextmanager
@@ -162,7 +165,7 @@ class Copy:
         async with self.session(database) as connection:
             return await rows_of(connection, query, *parameters)
 
-    async def login(self, database: str, user: str | None) -> Login:
+    async def login(self, database: str, user: str | None) -> DrillLogin:
         """Give a role a new password; by default the database's owner. Raises NotFound."""
         if database not in self.databases:
             raise NotFound(f"the copy has no database {database}", hint=f"it has {', '.join(self.databases)}")
@@ -172,7 +175,7 @@ class Copy:
             found = await rows_of(connection, query, database, user)
             if not found:
                 raise NotFound(f"the copy has no role {user}", hint="correct `user` in [[drill.plan]]")
-            login = Login(database, found[0][0], secrets.token_hex(16))
+            login = DrillLogin(database, found[0][0], secrets.token_hex(16))
             change = sql.SQL("ALTER ROLE {} PASSWORD {}" if user else "ALTER ROLE {} LOGIN PASSWORD {}")
             await connection.execute(change.format(sql.Identifier(login.user), sql.Literal(login.password)))
         return login

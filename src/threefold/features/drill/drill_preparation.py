@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.cost.measurements import bandwidth
-from threefold.features.drill.costs import FileLoad, Tariff, Workload, estimate
-from threefold.features.drill.drill_result import Estimate, RecoveryPoint, Timing, Write
+from threefold.features.drill.costs import DrillWorkload, FileLoad, Tariff, estimate
+from threefold.features.drill.drill_result import Estimate, ReachedPoint, Timing, Write
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.drill.workspace import WORK_DIR_HINT
 from threefold.kernel.clock import Clock
@@ -89,7 +89,7 @@ def doubt_about(leader: LeaderStatus | None, now: datetime) -> str:
 
 async def recovery_point(
     start: LogAtStart, plan: ReplayPlan, replayed_to: Lsn, pg_wal: Path, clock: Clock
-) -> RecoveryPoint:
+) -> ReachedPoint:
     confirmed_end = start.log.extent.end
     count, replayed = await _replayed(plan, replayed_to, pg_wal, clock)
     lost = await _lost(start.log, plan, replayed_to)
@@ -102,7 +102,7 @@ async def recovery_point(
         notes.append(f"It is unknown whether the primary confirmed commits after the log's end: {start.doubt}.")
     known = lost is not None and not start.doubt
     newest_kept = replayed[-1].at if replayed else plan.snapshot.stopped
-    return RecoveryPoint(
+    return ReachedPoint(
         snapshot=plan.snapshot.id,
         snapshot_at=plan.snapshot.stopped.isoformat(timespec="seconds"),
         confirmed_end=str(confirmed_end),
@@ -160,7 +160,7 @@ class NoRoom(Refused, kind="Refused"):
 
 
 @dataclass(frozen=True, slots=True)
-class Preparation:
+class DrillPreparation:
     start: LogAtStart
     binaries: Binaries
     estimate: Estimate
@@ -199,7 +199,7 @@ async def prepare(
     files: FileLoad,
     find_binaries: Callable[[int], Binaries],
     note: Callable[[str], None],
-) -> Preparation:
+) -> DrillPreparation:
     """Plan the drill's recovery to the latest state, and estimate what it takes.
 
     Raises what the plan of a recovery raises.
@@ -217,7 +217,7 @@ async def prepare(
     rates = await _earlier_rates(StoredReports(stores, keyring, clock))
     timing = Timing(sizes, rates, recovery_time.estimate(sizes, rates))
     records = await asyncio.gather(*(read_record(stores, verb, keyring) for verb in ("recover", "snapshot")))
-    work = Workload(
+    work = DrillWorkload(
         database_bytes=plan.snapshot.size,
         stored_bytes=sum(place.stored for place in manifest.places),
         wal_bytes=plan.wal_bytes,
@@ -227,7 +227,7 @@ async def prepare(
     )
     free = shutil.disk_usage(existing_parent(folder)).free
     needs = estimate(work, timing, tariff, free)
-    return Preparation(LogAtStart(log, doubt), binaries, needs, timing, record or ServerRecord())
+    return DrillPreparation(LogAtStart(log, doubt), binaries, needs, timing, record or ServerRecord())
 
 
 async def _earlier_rates(reports: StoredReports) -> recovery_time.Rates:

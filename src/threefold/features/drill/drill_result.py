@@ -23,7 +23,7 @@ class Participant:
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class DrillScope:
     """What a drill covered, and under which plans.
 
     ``plan`` is the name of the drill's plan. ``plan_version`` and ``approved_by`` belong to the recovery plan, and are
@@ -78,7 +78,7 @@ class Estimate:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class DrillStep:
     """One timed step of a drill, with its output as evidence.
 
     ``sha256``: the hash of ``output`` in UTF-8.
@@ -137,7 +137,7 @@ class Write:
 
 
 @dataclass(frozen=True, slots=True)
-class RecoveryPoint:
+class ReachedPoint:
     """What a disaster at the drill's start would have lost: the log's confirmed end against what the copy replayed.
 
     ``lost``, ``replayed``: at most the newest 100 of ``lost_count`` and ``replayed_count``. ``lost_seconds``: the
@@ -159,7 +159,7 @@ class RecoveryPoint:
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
+class DrillCheck:
     """One result. ``passed``: None if it could not be checked; ``detail`` then says why."""
 
     name: str
@@ -194,13 +194,13 @@ class ForeignKeyResult:
 
 
 @dataclass(frozen=True, slots=True)
-class Integrity:
+class IntegrityResult:
     """Whether the recovered databases are intact.
 
     ``checks`` sum up the row counts, page checksums, amcheck, table checksums and foreign keys.
     """
 
-    checks: tuple[Check, ...] = ()
+    checks: tuple[DrillCheck, ...] = ()
     tables: tuple[TableResult, ...] = ()
     foreign_keys: tuple[ForeignKeyResult, ...] = ()
 
@@ -236,7 +236,7 @@ class FileSetResult:
 class FileResults:
     """Whether the application's files came back. It names no file, because names can identify customers."""
 
-    checks: tuple[Check, ...] = ()
+    checks: tuple[DrillCheck, ...] = ()
     sets: tuple[FileSetResult, ...] = ()
 
 
@@ -249,7 +249,7 @@ class Isolation:
     """
 
     measures: tuple[str, ...] = ()
-    proofs: tuple[Check, ...] = ()
+    proofs: tuple[DrillCheck, ...] = ()
     disabled: tuple[str, ...] = ()
     not_covered: tuple[str, ...] = ()
 
@@ -264,7 +264,7 @@ class StoreUse:
 
 
 @dataclass(frozen=True, slots=True)
-class Cost:
+class DrillCost:
     """What a drill cost, from its measured requests and bytes. ``basis`` names the prices."""
 
     stores: tuple[StoreUse, ...]
@@ -297,8 +297,8 @@ class Objective:
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
-    """Why a drill failed or stopped. ``step``: a `Step.name`."""
+class DrillFailure:
+    """Why a drill failed or stopped. ``step``: a `DrillStep.name`."""
 
     step: str
     reason: str
@@ -318,25 +318,25 @@ class DrillResult:
     outcome: Outcome
     began_at: str
     ended_at: str
-    scope: Scope
+    scope: DrillScope
     criteria: Criteria
     participants: tuple[Participant, ...] = ()
-    failure: Failure | None = None
+    failure: DrillFailure | None = None
     estimate: Estimate | None = None
-    steps: tuple[Step, ...] = ()
+    steps: tuple[DrillStep, ...] = ()
     phases: tuple[Phase, ...] = ()
     recovery_seconds: float | None = None
-    recovery_point: RecoveryPoint | None = None
-    integrity: Integrity = field(default_factory=Integrity)
+    recovery_point: ReachedPoint | None = None
+    integrity: IntegrityResult = field(default_factory=IntegrityResult)
     files: FileResults = field(default_factory=FileResults)
-    application: tuple[Check, ...] = ()
-    contact_centre: tuple[Check, ...] = ()
+    application: tuple[DrillCheck, ...] = ()
+    contact_centre: tuple[DrillCheck, ...] = ()
     isolation: Isolation = field(default_factory=Isolation)
-    clean_up: tuple[Check, ...] = ()
-    cost: Cost | None = None
+    clean_up: tuple[DrillCheck, ...] = ()
+    cost: DrillCost | None = None
     deviations: tuple[Deviation, ...] = ()
     objectives: tuple[Objective, ...] = ()
-    new_machine: tuple[Check, ...] = ()
+    new_machine: tuple[DrillCheck, ...] = ()
     recovery_notes: tuple[str, ...] = ()
     not_checked: tuple[str, ...] = ()
     timing: Timing | None = None

@@ -13,7 +13,7 @@ import psycopg
 from threefold.features.drill.costs import cost_of
 from threefold.features.drill.criteria import concluded
 from threefold.features.drill.drill_preparation import ROOM_HINT, NoRoom, until_disk_is_low
-from threefold.features.drill.drill_result import Criteria, DrillResult, Estimate, Failure, Outcome
+from threefold.features.drill.drill_result import Criteria, DrillFailure, DrillResult, Estimate, Outcome
 from threefold.features.drill.drill_steps import Steps
 from threefold.features.drill.setup import DrillSetup
 from threefold.features.drill.step_log import StepLog
@@ -27,7 +27,7 @@ _NO_START = "install what is missing, or correct the setting on the primary and 
 _AFTERWARDS = "see `threefold status`; run the drill again when the system is protected, and no incident is open"
 
 
-class Drill:
+class DrillRunner:
     """One drill. For `left_over` and `run`, the caller has claimed the workspace."""
 
     def __init__(
@@ -107,11 +107,11 @@ class Drill:
         left = next((each for each in checks if not each.passed), None)
         self._log.end("failed" if left else "passed")
         if left and failure is None:
-            outcome, failure = "failed", Failure("clean-up", f"{left.name}: {left.detail}", "remove it by hand")
+            outcome, failure = "failed", DrillFailure("clean-up", f"{left.name}: {left.detail}", "remove it by hand")
         self._steps.result = replace(self._steps.result, clean_up=checks)
         return self._result(outcome, failure, disk_bytes)
 
-    async def _supervised(self) -> tuple[Outcome, Failure | None]:
+    async def _supervised(self) -> tuple[Outcome, DrillFailure | None]:
         work = asyncio.create_task(self._steps.run())
         disaster = asyncio.create_task(self._setup.watch.wait())
         low_disk = asyncio.create_task(self._low_disk())
@@ -120,11 +120,11 @@ class Drill:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             step = self._steps.current
             if disaster.done():
-                return "stopped", Failure(step, disaster.result(), _AFTERWARDS)
+                return "stopped", DrillFailure(step, disaster.result(), _AFTERWARDS)
             if self._interrupted.done():  # also if the signal has made a step fail
-                return "failed", Failure(step, self._interrupted.result(), "run the drill again")
+                return "failed", DrillFailure(step, self._interrupted.result(), "run the drill again")
             if not work.done():
-                return "failed", Failure(step, low_disk.result(), ROOM_HINT)
+                return "failed", DrillFailure(step, low_disk.result(), ROOM_HINT)
             error = work.exception()
             if isinstance(error, NoRoom):
                 raise error
@@ -141,11 +141,11 @@ class Drill:
 
     def _record(self) -> None:
         if self._recording:
-            failure = Failure(self._steps.current, _KILLED, "the next drill has removed what it left")
+            failure = DrillFailure(self._steps.current, _KILLED, "the next drill has removed what it left")
             with suppress(OSError):  # the step finds a full disk itself
                 self._setup.workspace.record(self._result("failed", failure, None))
 
-    def _result(self, outcome: Outcome, failure: Failure | None, disk_bytes: int | None) -> DrillResult:
+    def _result(self, outcome: Outcome, failure: DrillFailure | None, disk_bytes: int | None) -> DrillResult:
         setup, now = self._setup, self._setup.clock.now()
         traffic = (each for store in setup.stores.values() for each in store.traffic())
         result = replace(
@@ -159,11 +159,11 @@ class Drill:
         return concluded(result, setup.terms, now)
 
 
-def _failure(step: str, error: BaseException) -> Failure:
+def _failure(step: str, error: BaseException) -> DrillFailure:
     if isinstance(error, ThreefoldError) and "--set" in error.hint:  # an option of `threefold recover`
-        return Failure(step, error.message, _NO_START)
+        return DrillFailure(step, error.message, _NO_START)
     if isinstance(error, ThreefoldError):
-        return Failure(step, error.message, error.hint)
+        return DrillFailure(step, error.message, error.hint)
     if isinstance(error, psycopg.Error):
-        return Failure(step, f"a query on the copy failed: {first_line(error)}", "run the drill again")
-    return Failure(step, f"unexpected error: {type(error).__name__}: {error}", "please report this")
+        return DrillFailure(step, f"a query on the copy failed: {first_line(error)}", "run the drill again")
+    return DrillFailure(step, f"unexpected error: {type(error).__name__}: {error}", "please report this")

@@ -18,9 +18,9 @@ from threefold.features.drill.application import ApplicationCheck, FileAccess, f
 from threefold.features.drill.copy_integrity import check_integrity
 from threefold.features.drill.costs import with_measurement
 from threefold.features.drill.criteria import missed, objectives_of
-from threefold.features.drill.drill_copy import Copy, own_settings, server_options
-from threefold.features.drill.drill_preparation import Preparation, prepare, recovery_point
-from threefold.features.drill.drill_result import Check, DrillResult, Estimate, FileResults, Phase
+from threefold.features.drill.drill_copy import DrillCopy, own_settings, server_options
+from threefold.features.drill.drill_preparation import DrillPreparation, prepare, recovery_point
+from threefold.features.drill.drill_result import DrillCheck, DrillResult, Estimate, FileResults, Phase
 from threefold.features.drill.new_machine import Needs
 from threefold.features.drill.setup import CrmPart, DrillSetup, PlanExport
 from threefold.features.drill.step_log import StepLog
@@ -53,7 +53,9 @@ _PHASES: Final = {
 }
 _MANAGED: Final = "the database is a copy of a managed one, and the stores do not show how far behind it was"
 _OWN_ADDRESSES: Final = ("port is ", "listen_addresses is ")  # notes that apply only to the copy
-_NO_CHECK: Final = Check("The application itself", None, "no check is set up; add `command` or `url` to [[drill.plan]]")
+_NO_CHECK: Final = DrillCheck(
+    "The application itself", None, "no check is set up; add `command` or `url` to [[drill.plan]]"
+)
 
 
 def general_limits(wanted: ApplicationCheck, sets: Sequence[str], *, has_crm: bool) -> Iterator[str]:
@@ -155,11 +157,11 @@ class Steps:
             self._check_needs(needs, prepared.record, own)
         with self._step("objectives"):
             for each in objectives_of(self.result):
-                self._log.checked(Check(each.name, each.met, f"{each.result}; objective: {each.target}"))
+                self._log.checked(DrillCheck(each.name, each.met, f"{each.result}; objective: {each.target}"))
             if reasons := missed(self.result):
                 raise ThreefoldError(reasons[0], hint="see the phases and the lost commits in part 5 of the report")
 
-    async def estimate(self) -> Preparation:
+    async def estimate(self) -> DrillPreparation:
         """The first step. Raises NoRoom."""
         setup = self._setup
         with self._step("estimate"):
@@ -187,7 +189,7 @@ class Steps:
         self.has_room.set()
         return prepared
 
-    async def _recover(self, prepared: Preparation, settings: Mapping[str, str]) -> RecoveryResult:
+    async def _recover(self, prepared: DrillPreparation, settings: Mapping[str, str]) -> RecoveryResult:
         setup = self._setup
         if closed := Server(prepared.binaries, setup.workspace.data, 0).why_unreachable():
             raise BadInput(f"PostgreSQL's user cannot reach the copy: {closed}", hint=WORK_DIR_HINT)
@@ -203,9 +205,9 @@ class Steps:
         self._add(recovery_notes=tuple(each for each in notes if str(setup.workspace.path) not in each))
         return recovered
 
-    async def _isolate(self, recovered: RecoveryResult, server: Server) -> Copy:
+    async def _isolate(self, recovered: RecoveryResult, server: Server) -> DrillCopy:
         sandbox, connections = self._setup.sandbox, recovered.connections
-        copy = await Copy.take_over(server, self._setup.workspace)
+        copy = await DrillCopy.take_over(server, self._setup.workspace)
         await copy_isolation.disable_connections(copy, sandbox)
         found = copy_isolation.described(sandbox, [*connections.disabled, *connections.named])
         found = application.with_application(found, self._setup.application, sandbox)
@@ -216,7 +218,7 @@ class Steps:
         self._require(proofs, "no application was started; please report this")
         return copy
 
-    async def _check_files(self, copy: Copy, moment: Moment) -> None:
+    async def _check_files(self, copy: DrillCopy, moment: Moment) -> None:
         sets, clock = self._setup.file_sets, self._setup.clock
         began = clock.monotonic()
         recovered = [await self.files.recover(each, moment) for each in sets]
@@ -225,7 +227,7 @@ class Steps:
         compared = [check for each in sets if (check := await self.files.compare(each, copy))]
         self._add_files(compared, files.ROWS_HINT)
 
-    def _add_files(self, checks: Sequence[Check], hint: str) -> None:
+    def _add_files(self, checks: Sequence[DrillCheck], hint: str) -> None:
         self._add(files=FileResults((*self.result.files.checks, *checks), tuple(self.files.results.values())))
         self._require(checks, hint)
 
@@ -244,7 +246,7 @@ class Steps:
             self._log.record(sentence)
         return access
 
-    async def _use(self, copy: Copy, crm: CrmPart | None) -> None:
+    async def _use(self, copy: DrillCopy, crm: CrmPart | None) -> None:
         setup, wanted, clock = self._setup, self._setup.application, self._setup.clock
         if setup.promote_source is not None:
             await self._promote_source(copy)
@@ -254,7 +256,7 @@ class Steps:
         if crm is not None:
             self._used(*await crm.check_application(copy, self._log.record))
         elif setup.crm is not None:
-            self._used(Check("The CRM", None, f"its database {setup.crm.database} is not on the protected server"))
+            self._used(DrillCheck("The CRM", None, f"its database {setup.crm.database} is not on the protected server"))
         if wanted.command:
             self._log.note(f"command: {setup.terms.command}")
             access = self._give_files()
@@ -268,12 +270,12 @@ class Steps:
         self._add_phase("application", sum(each.seconds or 0.0 for each in self.result.application))
         self._add(recovery_seconds=round(sum(each.seconds for each in self.result.phases), 3))
 
-    def _used(self, *checks: Check, hint: str = application.HINT) -> None:
+    def _used(self, *checks: DrillCheck, hint: str = application.HINT) -> None:
         timed = (replace(each, seconds=each.seconds and round(each.seconds, 3)) for each in checks)
         self._add(application=(*self.result.application, *timed))
         self._require(checks, hint)
 
-    async def _promote_source(self, copy: Copy) -> None:
+    async def _promote_source(self, copy: DrillCopy) -> None:
         setup, point = self._setup, self.result.recovery_point
         if setup.promote_source is None or point is None:
             return
@@ -283,9 +285,9 @@ class Steps:
         if promotion.complete_at:
             at = datetime.fromtimestamp(promotion.complete_at, UTC).isoformat(timespec="seconds")
             self._add(recovery_point=replace(point, notes=(*point.notes, f"The copy has all changes up to {at}.")))
-        self._used(*(Check("The managed database's copy", None, warning) for warning in promotion.warnings))
+        self._used(*(DrillCheck("The managed database's copy", None, warning) for warning in promotion.warnings))
 
-    async def _check_contact_centre(self, copy: Copy, crm: CrmPart) -> None:
+    async def _check_contact_centre(self, copy: DrillCopy, crm: CrmPart) -> None:
         plan, checks = await crm.check_contact_centre(copy, self._stored_plan)
         if self._stored_plan is None:
             self.result = self._setup.terms.completed_by(plan, "as it was saved before the drill").applied_to(
@@ -310,7 +312,7 @@ class Steps:
         yield
         self._log.end("passed")
 
-    def _require(self, checks: Sequence[Check], hint: str) -> None:
+    def _require(self, checks: Sequence[DrillCheck], hint: str) -> None:
         self._log.checked(*checks)
         if failed := next((each for each in checks if each.passed is False), None):
             raise ThreefoldError(f"{failed.name}: {failed.detail}", hint=hint)

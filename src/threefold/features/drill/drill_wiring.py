@@ -20,13 +20,13 @@ from threefold.features.drill.application import ApplicationCheck, without_crede
 from threefold.features.drill.costs import Tariff
 from threefold.features.drill.criteria import Terms
 from threefold.features.drill.disaster import DisasterWatch
-from threefold.features.drill.drill_copy import Copy
-from threefold.features.drill.drill_result import Participant, Scope
+from threefold.features.drill.drill_copy import DrillCopy
+from threefold.features.drill.drill_result import DrillScope, Participant
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.setup import CrmPart, DrillSetup, PlanExport
 from threefold.features.drill.workspace import Workspace
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.copy_promotion import Promotion, promote
+from threefold.features.managed_database.copy_promotion import PromotionResult, promote
 from threefold.features.managed_database.source_wiring import source_config
 from threefold.features.plan.incident_timeline import merged
 from threefold.features.plan.stored_plan import StoredEntries, StoredPlan, read_plan
@@ -81,7 +81,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices, *, from_stor
         database = crm.database if crm else database_name(settings.crm.dsn)
     first, second = settings.sites()
     sets = referenced_sets(parts, [first, second] if second.data_dir else [first])
-    scope = Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=version())
+    scope = DrillScope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=version())
     return DrillSetup(
         stores=parts.stores,
         keyring=parts.keyring,
@@ -203,7 +203,7 @@ def _source(settings: Settings, *, with_roles: bool) -> SourceConfig | None:
     return replace(config, source_dsn="host=/nonexistent")
 
 
-async def _promote(config: SourceConfig, clock: Clock, copy: Copy) -> Promotion:
+async def _promote(config: SourceConfig, clock: Clock, copy: DrillCopy) -> PromotionResult:
     login = copy.superuser
     on_copy = replace(config, copy_dsn=make_conninfo("", **copy.address(login)), copy_password=login.password)
     return await promote(on_copy, clock, planned=False, force=True)

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.drill.costs import FileLoad
-from threefold.features.drill.drill_copy import Copy
-from threefold.features.drill.drill_result import Check, FileSetResult
+from threefold.features.drill.drill_copy import DrillCopy
+from threefold.features.drill.drill_result import DrillCheck, FileSetResult
 from threefold.features.drill.step_log import StepLog
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.output.words import plural, size
@@ -79,7 +79,7 @@ class DrilledFiles:
     results: dict[str, FileSetResult] = field(default_factory=dict)
     unmatched: list[str] = field(default_factory=list)
 
-    async def recover(self, each: ReferencedSet, moment: Moment) -> Check:
+    async def recover(self, each: ReferencedSet, moment: Moment) -> DrillCheck:
         name, target = f"Recovery of the set {each.name}", self.folder / each.name
         self.folder.mkdir(mode=0o700, exist_ok=True)
         try:
@@ -88,24 +88,24 @@ class DrilledFiles:
                 done = await restore_files(each.stores, catalogue, chosen, target, _Unrecorded(self.log), sync=False)
                 gaps = gap_notes(catalogue, moment)
         except NotFound:
-            return Check(name, passed=False, detail="the stores have none of its files")
+            return DrillCheck(name, passed=False, detail="the stores have none of its files")
         self.results[each.name] = FileSetResult(each.name, each.source, done.files, done.size)
         if not done.complete:
             first = [*done.failed.first, *done.conflicts.first][:_NAMED]
             self.unmatched += [f"{each.name}/{shown(path)} ({reason})" for path, reason in first]
             lost = plural(done.failed.count + done.conflicts.count, "file")
-            return Check(name, passed=False, detail=f"{lost} could not be recovered")
+            return DrillCheck(name, passed=False, detail=f"{lost} could not be recovered")
         if not target.exists():
-            return Check(name, passed=False, detail="the stores have none of its files for the recovered moment")
+            return DrillCheck(name, passed=False, detail="the stores have none of its files for the recovered moment")
         detail = f"{plural(done.files, 'file')}, {size(done.size)}"
         if each.references is None:
             detail += "; not checked against rows"
         for gap in gaps:
             self.log.show(f"{each.name}: {gap}")
         detail += f"; its protection had {plural(len(gaps), 'gap')} at the recovered moment" * bool(gaps)
-        return Check(name, None, f"{detail}; {doubt}") if doubt else Check(name, passed=True, detail=detail)
+        return DrillCheck(name, None, f"{detail}; {doubt}") if doubt else DrillCheck(name, passed=True, detail=detail)
 
-    async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:
+    async def compare(self, each: ReferencedSet, copy: DrillCopy) -> DrillCheck | None:
         """Check a set's recovered files against the rows of the copy that refer to them.
 
         Returns None for keys, code or a single file without a query: no row refers to them. Raises BadInput.
@@ -113,7 +113,7 @@ class DrilledFiles:
         name, target = f"References of the set {each.name}", self.folder / each.name
         if each.references is None or each.database is None:
             needs_query = each.may_have_rows and not target.is_file()
-            return Check(name, None, "the set has no `references` in [[files]]") if needs_query else None
+            return DrillCheck(name, None, "the set has no `references` in [[files]]") if needs_query else None
         databases = await _databases_of(each, copy)
         self.log.step("check-files", f"comparing the files of {each.name} with their rows", unit="files")
         found, folder = Findings(), Folder(target, each.source)
@@ -135,10 +135,10 @@ class DrilledFiles:
         )
         proves_nothing = result.files and not found.references
         where = f"in {', '.join(databases)}, " if is_pattern(each.database) else ""
-        return Check(name, None if proves_nothing else not found.faults, where + found.summary)
+        return DrillCheck(name, None if proves_nothing else not found.faults, where + found.summary)
 
 
-async def _databases_of(files: ReferencedSet, copy: Copy) -> list[str]:
+async def _databases_of(files: ReferencedSet, copy: DrillCopy) -> list[str]:
     """List the copy's databases in which the set's query runs. Raises BadInput if there is none."""
     found = []
     for database in filter(files.belongs_to, copy.databases):

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.drill.copy_integrity import some
-from threefold.features.drill.drill_copy import Copy
-from threefold.features.drill.drill_result import Check
+from threefold.features.drill.drill_copy import DrillCopy
+from threefold.features.drill.drill_result import DrillCheck
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.binaries import library_folder
@@ -84,7 +84,7 @@ class Needs:
     locales: Sequence[str] = ()
 
 
-async def inspect_needs(copy: Copy, rules: AccessRules, record: ServerRecord, disabled: Sequence[str]) -> Needs:
+async def inspect_needs(copy: DrillCopy, rules: AccessRules, record: ServerRecord, disabled: Sequence[str]) -> Needs:
     """Find out from the copy what a new machine needs besides the data, such as extensions and TLS files.
 
     ``disabled`` names the libraries that the isolation has switched off.
@@ -134,46 +134,52 @@ def _is_elsewhere(record: ServerRecord) -> bool:
     return "standby.signal" in names
 
 
-def new_machine_checks(needs: Needs) -> tuple[Check, ...]:
+def new_machine_checks(needs: Needs) -> tuple[DrillCheck, ...]:
     """Pure."""
     return (_configuration(needs), *_tls(needs), _software(needs))
 
 
-def _configuration(needs: Needs) -> Check:
+def _configuration(needs: Needs) -> DrillCheck:
     name = "Folders and configuration on a new machine"
     if outside := needs.configuration_outside:
         detail = f"the copy used {some(outside)} of this machine, which no store has"
-        return Check(name, None if needs.elsewhere else False, detail)
+        return DrillCheck(name, None if needs.elsewhere else False, detail)
     if not needs.rules.known:
-        return Check(name, None, "no store has the primary's current access rules; see the recovery's notes")
-    return Check(name, passed=True, detail="the access rules are recovered, and no link or setting file leads outside")
+        return DrillCheck(name, None, "no store has the primary's current access rules; see the recovery's notes")
+    return DrillCheck(
+        name, passed=True, detail="the access rules are recovered, and no link or setting file leads outside"
+    )
 
 
-def _tls(needs: Needs) -> Iterator[Check]:
+def _tls(needs: Needs) -> Iterator[DrillCheck]:
     name, outside = "TLS on a new machine", needs.tls_outside
     locked_out = "; pg_hba.conf admits no client over the network without TLS" if needs.rules.need_tls else ""
     if outside is None:
         if needs.had_tls and needs.key_has_passphrase:
-            yield Check(name, None, "the key needs ssl_passphrase_command, which a drill does not run")
+            yield DrillCheck(name, None, "the key needs ssl_passphrase_command, which a drill does not run")
         elif needs.had_tls:
             detail = f"TLS was on at the primary, and is off on this machine{locked_out}"
-            yield Check(name, False if locked_out else None, detail)
+            yield DrillCheck(name, False if locked_out else None, detail)
     elif own := {setting: path for setting, path in outside.items() if _ON_EVERY_DEBIAN not in path}:
         files = " and ".join(own.values())
         fatal = locked_out and not needs.elsewhere and own.keys() & set(_CERTIFICATE)
-        yield Check(
+        yield DrillCheck(
             name, False if fatal else None, f"the copy used {files} of this machine, which no store has{locked_out}"
         )
     elif not outside:
-        yield Check(name, passed=True, detail="the copy started with the certificate and the key in its data folder")
+        yield DrillCheck(
+            name, passed=True, detail="the copy started with the certificate and the key in its data folder"
+        )
 
 
-def _software(needs: Needs) -> Check:
+def _software(needs: Needs) -> DrillCheck:
     name = "Extensions and libraries"
     if needs.extensions_missing:
-        return Check(name, passed=False, detail=f"this machine lacks the extensions {some(needs.extensions_missing)}")
+        return DrillCheck(
+            name, passed=False, detail=f"this machine lacks the extensions {some(needs.extensions_missing)}"
+        )
     doubts = [f"{each} was preloaded on the primary, and is not in the copy" for each in needs.libraries_not_loaded]
     doubts += [f"{each} is outside PostgreSQL's installation, and no store has it" for each in needs.libraries_outside]
     if doubts:
-        return Check(name, None, some(doubts))
-    return Check(name, passed=True, detail="this machine has every extension that the databases use")
+        return DrillCheck(name, None, some(doubts))
+    return DrillCheck(name, passed=True, detail="this machine has every extension that the databases use")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from threefold.features.drill.costs import comparison
-from threefold.features.drill.drill_result import DrillResult, Estimate, Step
+from threefold.features.drill.drill_result import DrillResult, DrillStep, Estimate
 from threefold.features.drill.reports.report_words import money
 from threefold.kernel.output.words import duration, plural, size
 
@@ -22,7 +22,7 @@ def verdict(result: DrillResult) -> str:
     return f"The drill {result.outcome}{reservation}."
 
 
-def step_verdict(result: DrillResult, step: Step) -> str:
+def step_verdict(result: DrillResult, step: DrillStep) -> str:
     only_role = step.name == "application" and step.outcome == "skipped" and any(c.passed for c in result.application)
     return "only as a role" if only_role else step.verdict
 

@@ -10,11 +10,11 @@ from threefold.features.drill.application import ApplicationCheck
 from threefold.features.drill.costs import Tariff
 from threefold.features.drill.criteria import Terms
 from threefold.features.drill.disaster import DisasterWatch
-from threefold.features.drill.drill_copy import Copy
-from threefold.features.drill.drill_result import Check, Scope
+from threefold.features.drill.drill_copy import DrillCopy
+from threefold.features.drill.drill_result import DrillCheck, DrillScope
 from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.workspace import Workspace
-from threefold.features.managed_database.copy_promotion import Promotion
+from threefold.features.managed_database.copy_promotion import PromotionResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.postgres.binaries import Binaries
@@ -30,9 +30,11 @@ class CrmPart(Protocol):
     @property
     def database(self) -> str: ...
 
-    async def check_application(self, copy: Copy, say: Callable[[str], None]) -> tuple[Check, ...]: ...
+    async def check_application(self, copy: DrillCopy, say: Callable[[str], None]) -> tuple[DrillCheck, ...]: ...
 
-    async def check_contact_centre(self, copy: Copy, stored: PlanExport | None) -> tuple[PlanExport, tuple[Check, ...]]:
+    async def check_contact_centre(
+        self, copy: DrillCopy, stored: PlanExport | None
+    ) -> tuple[PlanExport, tuple[DrillCheck, ...]]:
         """The copy's plan, and the results."""
         ...
 
@@ -53,11 +55,11 @@ class DrillSetup:
     sandbox: Sandbox
     watch: DisasterWatch
     tariff: Tariff
-    scope: Scope
+    scope: DrillScope
     terms: Terms
     application: ApplicationCheck
     crm: CrmPart | None = None
     stored_plan: Callable[[], Awaitable[PlanExport | None]] | None = None  # reads the disaster plan from the stores
-    promote_source: Callable[[Copy], Awaitable[Promotion]] | None = None
+    promote_source: Callable[[DrillCopy], Awaitable[PromotionResult]] | None = None
     not_checked: tuple[str, ...] = ()
     file_sets: tuple[ReferencedSet, ...] = ()

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final
 
-from threefold.features.drill.drill_result import Check, Step, StepOutcome
+from threefold.features.drill.drill_result import DrillCheck, DrillStep, StepOutcome
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.progress import Progress
 
@@ -33,7 +33,7 @@ class _Current:
     began_at: str
     began: float
     lines: list[str] = field(default_factory=list)
-    checks: list[Check] = field(default_factory=list)
+    checks: list[DrillCheck] = field(default_factory=list)
     subject_checked: bool = True
 
 
@@ -41,7 +41,7 @@ class StepLog:
     """A `Progress`. Its `step` is a part of the drill's step that `begin` has started."""
 
     def __init__(self, shown: Progress, clock: Clock, show_failure: Callable[[], None]) -> None:
-        self.steps: list[Step] = []
+        self.steps: list[DrillStep] = []
         self.advance = shown.advance
         self.show = shown.note  # without a line in the report
         self._shown = shown
@@ -65,7 +65,7 @@ class StepLog:
         if self._current is not None:
             self._current.subject_checked = False
 
-    def unfinished(self, outcome: StepOutcome) -> list[Step]:
+    def unfinished(self, outcome: StepOutcome) -> list[DrillStep]:
         """The current step, as if it ended now."""
         if (step := self._current) is None:
             return []
@@ -75,7 +75,9 @@ class StepLog:
         rest = tuple(each.name for each in step.checks if not each.passed)
         if outcome == "passed" and (not step.subject_checked or {each.passed for each in step.checks} == {None}):
             outcome = "skipped"
-        return [Step(step.name, TITLES[step.name], step.began_at, seconds, outcome, printed.decode(), digest, rest)]
+        return [
+            DrillStep(step.name, TITLES[step.name], step.began_at, seconds, outcome, printed.decode(), digest, rest)
+        ]
 
     def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
         self.record(text)
@@ -85,7 +87,7 @@ class StepLog:
         self.record(text)
         self._shown.note(text)
 
-    def checked(self, *checks: Check) -> None:
+    def checked(self, *checks: DrillCheck) -> None:
         if self._current is not None:
             self._current.checks += checks
         for each in checks:

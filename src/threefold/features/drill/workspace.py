@@ -15,7 +15,7 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
-from threefold.features.drill.drill_result import Check, DrillResult
+from threefold.features.drill.drill_result import DrillCheck, DrillResult
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.recover.folder.durable_writes import write_durably
@@ -90,15 +90,15 @@ class Workspace(TemporaryCopy):
                     total += Path(folder, name).lstat().st_size
         return total
 
-    def clean(self, *, keep_record: bool = False) -> tuple[Check, ...]:
+    def clean(self, *, keep_record: bool = False) -> tuple[DrillCheck, ...]:
         """End the processes, delete the files, and check both."""
         self.end_processes()
         _open_folders(self.files)
         gone = self.remove(keep=[self._record] if keep_record else [])
         running = ", ".join(str(each.pid) for each in self.processes())
         return (
-            Check("No process is left", not running, f"still running: {running}" if running else "none was found"),
-            Check("The copy is deleted", gone, f"{self.path} {'is removed' if gone else 'still has files'}"),
+            DrillCheck("No process is left", not running, f"still running: {running}" if running else "none was found"),
+            DrillCheck("The copy is deleted", gone, f"{self.path} {'is removed' if gone else 'still has files'}"),
         )
 
 

@@ -27,7 +27,7 @@ SILENCE_S: Final = 6.0
 
 
 @dataclass(frozen=True, slots=True)
-class AgentStatus:
+class SiteAgentStatus:
     """The status that an agent publishes. LSNs are text; ``at`` is the agent's wall-clock time, ISO 8601."""
 
     site: str
@@ -64,24 +64,24 @@ def key_of(site: str) -> str:
     return f"{PREFIX}{site}"
 
 
-def encode(status: AgentStatus, keyring: Keyring, nonce: bytes) -> bytes:
+def encode(status: SiteAgentStatus, keyring: Keyring, nonce: bytes) -> bytes:
     """Encrypt an agent's status as the body of its beacon, bound to the beacon's object key."""
     return _FORMAT.seal(asdict(status), key_of(status.site), keyring, nonce)
 
 
-def decode(body: bytes, site: str, keyring: Keyring) -> AgentStatus:
+def decode(body: bytes, site: str, keyring: Keyring) -> SiteAgentStatus:
     """Decrypt the beacon of the agent at ``site``. Raises Damaged if the body is not a valid beacon of that site."""
-    return _FORMAT.open(body, key_of(site), keyring, lambda record: AgentStatus(**record))
+    return _FORMAT.open(body, key_of(site), keyring, lambda record: SiteAgentStatus(**record))
 
 
 async def write_agent(
-    stores: Mapping[str, ObjectStore], status: AgentStatus, keyring: Keyring, clock: Clock
+    stores: Mapping[str, ObjectStore], status: SiteAgentStatus, keyring: Keyring, clock: Clock
 ) -> dict[str, None | Unknown]:
     """Write the beacon to these stores, and return the answers that arrive in time."""
     return await write_beacon(stores, key_of(status.site), encode(status, keyring, nonce_from(clock.new_id())))
 
 
-async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyring) -> AgentStatus | None:
+async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyring) -> SiteAgentStatus | None:
     """Read the last status that the agent at ``site`` has published, whether or not it is still alive.
 
     If the stores differ, the newest status by the agent's own wall clock is returned. Returns None if no store returns
@@ -93,7 +93,7 @@ async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyr
 
 async def _find_agent(
     stores: Mapping[str, ObjectStore], site: str, keyring: Keyring
-) -> tuple[AgentStatus | None, bool]:
+) -> tuple[SiteAgentStatus | None, bool]:
     """Return the newest status of the agent at ``site``, and whether two stores certainly have no beacon of it."""
     copies = await read_beacon(stores, key_of(site), lambda body: decode(body, site, keyring))
     return copies.newest(lambda status: (status.at, status.beat)), copies.absent >= QUORUM
@@ -141,7 +141,7 @@ class BeaconWatch:
 
 async def wait_for_agent(
     stores: Mapping[str, ObjectStore], site: str, keyring: Keyring, clock: Clock, timeout_s: float = 2.5 * PERIOD_S
-) -> AgentStatus | None:
+) -> SiteAgentStatus | None:
     """Wait for proof that the agent at ``site`` is alive, and return its status, or None without proof.
 
     The proof is a change of its beacon within ``timeout_s`` seconds of the first reading. An agent that may be calm,

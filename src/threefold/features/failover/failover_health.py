@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus
+from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus
 from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.health.status.status_words import StatusLine, Tone
 from threefold.health.status.system_status import Sites
@@ -24,20 +24,20 @@ def unknown_line(sites: Sites) -> StatusLine:
     return StatusLine(Tone.UNKNOWN, sites.trouble, "The active site is unknown:")
 
 
-def reporting(sites: Sites) -> dict[str, AgentStatus]:
+def reporting(sites: Sites) -> dict[str, SiteAgentStatus]:
     """The agents whose reports are current."""
     return {
         name: each for name, each in sites.agents.items() if sites.ages[name] < SILENCE_S and each.role != "stopped"
     }
 
 
-def role_line(agent: AgentStatus, age_s: float) -> StatusLine:
+def role_line(agent: SiteAgentStatus, age_s: float) -> StatusLine:
     if age_s >= SILENCE_S and agent.role != "stopped":
         return StatusLine(Tone.BAD, lead=f"silent for {duration(age_s)}")
     return _ROLES.get(agent.role, StatusLine(Tone.UNKNOWN, agent.role))
 
 
-def copy_text(agent: AgentStatus) -> str:
+def copy_text(agent: SiteAgentStatus) -> str:
     """The standby's position and lag, or why it is not ready."""
     position = agent.position
     if "replayed" not in position or agent.role != "standby":
@@ -59,7 +59,7 @@ def switch_lines(sites: Sites) -> list[StatusLine]:
     return [StatusLine(Tone.WARNING, text, f"Switch {newest.number} from {newest.source} to {newest.target} {state}:")]
 
 
-def files_lines(agent: AgentStatus) -> list[StatusLine]:
+def files_lines(agent: SiteAgentStatus) -> list[StatusLine]:
     """The copies of the application's files. `copy_text` has the reason of a blocked one."""
     lines, site = [], agent.site
     for copy in agent.position.get("files", ()):
@@ -83,7 +83,7 @@ def deficiency_lines(sites: Sites) -> list[StatusLine]:
     return [StatusLine(Tone.BAD, "; ".join(lacks) + history, "Deficient:")] if lacks else []
 
 
-def decision_lines(agent: AgentStatus) -> list[StatusLine]:
+def decision_lines(agent: SiteAgentStatus) -> list[StatusLine]:
     return [StatusLine(Tone.BAD, agent.advice, f"{agent.site} asks for a decision:")] if agent.action == "ask" else []
 
 

@@ -43,7 +43,7 @@ class DiagnosisSummary(Protocol):
         """Tell whether the active site's failure has lasted longer than the [failover] settings allow."""
 
 
-class Action(StrEnum):
+class AdvisedAction(StrEnum):
     """What an agent does about a diagnosis: nothing, ask the operator, or order a switch."""
 
     NOTHING = "nothing"
@@ -76,7 +76,7 @@ class ClusterSeen:
 class Advice:
     """The policy's decision, and its reason as a sentence for the operator."""
 
-    action: Action
+    action: AdvisedAction
     sentence: str
 
 
@@ -110,13 +110,13 @@ def advise(  # noqa: PLR0911 - the first rule that applies decides
         return left
     if policy != "automatic":
         request = _CONFIRM if policy == "confirm" else "the policy is manual: threefold failover"
-        return Advice(Action.ASK, f"{verdict.sentence}; {request}")
+        return Advice(AdvisedAction.ASK, f"{verdict.sentence}; {request}")
     if not copy.ready:
-        return Advice(Action.ASK, f"{verdict.sentence}; but the standby at {site} is not ready: {copy.why}")
+        return Advice(AdvisedAction.ASK, f"{verdict.sentence}; but the standby at {site} is not ready: {copy.why}")
     flapping = _flapping(switches, site)
     if flapping:
-        return Advice(Action.ASK, f"{verdict.sentence}; {flapping}: {_CONFIRM}")
-    return Advice(Action.ORDER, verdict.sentence)
+        return Advice(AdvisedAction.ASK, f"{verdict.sentence}; {flapping}: {_CONFIRM}")
+    return Advice(AdvisedAction.ORDER, verdict.sentence)
 
 
 def _left_to_cluster(cluster: ClusterSeen, diagnosis: str) -> Advice | None:
@@ -128,7 +128,7 @@ def _left_to_cluster(cluster: ClusterSeen, diagnosis: str) -> Advice | None:
         return _no_action(f"{diagnosis}; the {cluster.name} has {CLUSTER_GRACE_S:g} s to promote a node")
     if cluster.alive:
         alive = f"the {cluster.name} still answers at {', '.join(cluster.alive)}"
-        return Advice(Action.ASK, f"{diagnosis}; but {alive}: repair it, or stop it and {_CONFIRM}")
+        return Advice(AdvisedAction.ASK, f"{diagnosis}; but {alive}: repair it, or stop it and {_CONFIRM}")
     return None
 
 
@@ -149,4 +149,4 @@ def _flapping(switches: Switches, site: str) -> str:
 
 def _no_action(sentence: str) -> Advice:
     """Return the advice to do nothing, with ``sentence`` as its reason."""
-    return Advice(Action.NOTHING, sentence)
+    return Advice(AdvisedAction.NOTHING, sentence)

@@ -13,7 +13,7 @@ from pathlib import Path
 from threefold.features.failover.agent_deps import AgentDeps, AgentSite
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
-from threefold.features.failover.site_agent import Agent
+from threefold.features.failover.site_agent import SiteAgent
 from threefold.features.failover.switching.files_agents import FilesAgents
 from threefold.features.failover.switching.site_files import SiteFiles, SiteSet
 from threefold.features.failover.switching.standby_manager import StandbyManager
@@ -242,7 +242,7 @@ async def agent_of(
     rebuild: bool,
     goes_on: bool = False,
     accepts_loss: bool = False,
-) -> Agent:
+) -> SiteAgent:
     """The agent of that site. ``config``: the file of the settings. ``goes_on``: see `Agent`."""
     settings, progress = parts.settings, NoProgress()
     files = site_files_of(parts, site, progress, report, config)
@@ -274,7 +274,7 @@ async def agent_of(
     )
     vantage = MonitorId(f"agent-{site.name}", site.name, parts.clock.new_id())
     limits = settings.failover
-    return Agent(
+    return SiteAgent(
         AgentDeps(
             place=AgentSite(site.name, site.dsn, socket.gethostname(), this_machine()),
             stores=parts.stores,

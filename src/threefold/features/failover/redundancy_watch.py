@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from threefold.features.failover.agent_beacon import PERIOD_S, AgentStatus, BeaconWatch, read_agent
+from threefold.features.failover.agent_beacon import PERIOD_S, BeaconWatch, SiteAgentStatus, read_agent
 from threefold.features.failover.agent_deps import AgentDeps, JournalView
 from threefold.features.failover.deficiency import Deficiency, missing_redundancy
 from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S
@@ -26,7 +26,7 @@ class RedundancyWatch:
         self._journal = journal
         self._evaluator = evaluator
         self._pulses = {site: BeaconWatch(deps.clock) for site in deps.others}
-        self._agents: dict[str, AgentStatus | None] = {}
+        self._agents: dict[str, SiteAgentStatus | None] = {}
         self._leader = BeaconWatch(deps.clock, LEADER_SILENCE_S)
         self._counted_at: float | None = None
         self.deficiency = Deficiency()

@@ -13,7 +13,7 @@ import asyncio
 import os
 from typing import Final
 
-from threefold.features.failover.agent_beacon import AgentStatus, write_agent
+from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.features.failover.agent_deps import AgentDeps, JournalView
 from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S
 from threefold.features.failover.redundancy_watch import RedundancyWatch
@@ -33,7 +33,7 @@ _CALM_PROBES: Final = 15  # the most cheap checks for an order between two full 
 _BEACON_INTERVAL_S: Final = 1.0
 
 
-class Agent:
+class SiteAgent:
     """The agent of one site. `run` works until it is cancelled."""
 
     def __init__(self, deps: AgentDeps, *, goes_on: bool = False) -> None:
@@ -162,13 +162,13 @@ class Agent:
             return ""
         return f"the standby is not ready: {copy.why or role}"
 
-    def status(self) -> AgentStatus:
+    def status(self) -> SiteAgentStatus:
         """Compose the status for the next beacon. Each call raises ``beat``, which shows that the agent is alive."""
         deps, evaluator, active = self._deps, self._evaluator, self._journal.active
         self._beat += 1
         newest = self._journal.newest
         verdict = evaluator.verdict
-        return AgentStatus(
+        return SiteAgentStatus(
             site=deps.place.site,
             run=self._run_id,
             beat=self._beat,

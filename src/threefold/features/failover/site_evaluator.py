@@ -21,8 +21,8 @@ from threefold.features.failover.detection.diagnosis import DiagnosisKind as Ver
 from threefold.features.failover.detection.monitor import SiteDiagnoser
 from threefold.features.failover.failover_policy import (
     CLUSTER_GRACE_S,
-    Action,
     Advice,
+    AdvisedAction,
     ClusterSeen,
     StandbyReadiness,
     advise,
@@ -140,7 +140,7 @@ class SiteEvaluator:
         self._log_once = OnceLog(deps.report)
         self._failure: dict[str, Any] = {}  # for an order: when the present failure began, and was first diagnosed
         self.verdict: Diagnosis | None = None
-        self.advice = Advice(Action.NOTHING, "no observation yet")
+        self.advice = Advice(AdvisedAction.NOTHING, "no observation yet")
         self.state = SystemState.PROTECTED
 
     async def run(self) -> None:
@@ -169,7 +169,7 @@ class SiteEvaluator:
                     self.verdict = judge.verdict()
                     seen = await _cluster_for(cluster, self.verdict)
                     self._advise(await self._hold_for(self.verdict), seen)
-                    if self.advice.action is Action.ORDER:
+                    if self.advice.action is AdvisedAction.ORDER:
                         await self._order(self.verdict)
                     await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
 
@@ -179,7 +179,7 @@ class SiteEvaluator:
         The reason is an upgrade or, with the automatic policy, a switch that needs consent. The stores are asked only
         if the agent would react.
         """
-        asked = self.advice.action is Action.ASK and self._deps.policy != "automatic"
+        asked = self.advice.action is AdvisedAction.ASK and self._deps.policy != "automatic"
         if asked or not verdict.give_up:
             return ""
         if self._deps.policy != "automatic":
@@ -218,7 +218,7 @@ class SiteEvaluator:
             hold=hold,
             cluster=cluster,
         )
-        if self.advice.action is Action.ASK and before.action is not Action.ASK:
+        if self.advice.action is AdvisedAction.ASK and before.action is not AdvisedAction.ASK:
             self._deps.report(self.advice.sentence, level="error")
         self._update_state(verdict)
 

@@ -13,8 +13,8 @@ import psycopg
 
 from threefold.features.managed_database import copy_state as state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.copy_state import CopyState, identify
-from threefold.features.managed_database.source_session import Session, is_transient, message_of, on_copy
+from threefold.features.managed_database.copy_state import SourceCopyState, identify
+from threefold.features.managed_database.source_session import SourceSession, is_transient, message_of, on_copy
 from threefold.features.managed_database.subscription import Subscription, drop_slot, refuse_if_synchronous
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable
@@ -33,7 +33,7 @@ _INVALID: Final = -2  # datconnlimit of a database whose DROP was interrupted
 class CopyDatabases:
     """Manages the databases of one system on the copy's server: the copy, a new one, and a replaced one."""
 
-    control: Session  # on another database of the copy's server
+    control: SourceSession  # on another database of the copy's server
     config: SourceConfig
     clock: Clock
 
@@ -70,14 +70,14 @@ class CopyDatabases:
         query = f"SELECT datconnlimit <> {_INVALID} FROM pg_database WHERE datname = {literal(name)}"
         return bool(await self.control.value(query))
 
-    async def state(self, name: str) -> CopyState | None:
+    async def state(self, name: str) -> SourceCopyState | None:
         """Return the state of the copy in the database ``name``, or None if that is absent or is not a copy."""
         if not await self.exists(name):
             return None
         async with on_copy(self.config, name) as copy:
             return await state.read(copy)
 
-    async def begin(self, source: Session) -> None:
+    async def begin(self, source: SourceSession) -> None:
         """Create an empty, read-only database for a new copy, in the place of an unfinished one and its slot.
 
         Raises Refused if the source's commits wait for the copy, or if the database cannot be created with the source's
@@ -115,7 +115,7 @@ class CopyDatabases:
             ";".join(f"ALTER DATABASE {identifier(a)} RENAME TO {identifier(b)}" for a, b in renames)
         )
 
-    async def disconnect(self, name: str, source: Session | None = None) -> None:
+    async def disconnect(self, name: str, source: SourceSession | None = None) -> None:
         """Drop the subscription of the copy in the database ``name``, and with ``source`` also its slot there."""
         if found := await self.state(name):
             async with on_copy(self.config, name) as copy:
@@ -136,7 +136,7 @@ class CopyDatabases:
         )
 
 
-async def _locale(source: Session) -> str:
+async def _locale(source: SourceSession) -> str:
     """Return the options of CREATE DATABASE that give a new database the encoding and the locale of the source."""
     row = await source.row(LOCALE)
     options = f"ENCODING {literal(row.encoding)} LC_COLLATE {literal(row.datcollate)} LC_CTYPE {literal(row.datctype)}"

@@ -12,9 +12,15 @@ from threefold.features.managed_database import copy_state as state
 from threefold.features.managed_database import subscription, table_catalog
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_databases import CopyDatabases
-from threefold.features.managed_database.copy_state import CopyState, SourceIdentity, TrackedTable, identify
+from threefold.features.managed_database.copy_state import SourceCopyState, SourceIdentity, TrackedTable, identify
 from threefold.features.managed_database.publication import Publication
-from threefold.features.managed_database.source_session import APPLICATION, Session, message_of, on_copy, on_source
+from threefold.features.managed_database.source_session import (
+    APPLICATION,
+    SourceSession,
+    message_of,
+    on_copy,
+    on_source,
+)
 from threefold.features.managed_database.subscription import Subscription, slot_status
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -45,7 +51,7 @@ class CopyFacts:
 
     error: str = "the copy's server did not answer in time"
     copy_answered: bool = False
-    state: CopyState | None = None
+    state: SourceCopyState | None = None
     building: bool = False  # a new copy is being made, and the other fields describe that one
     has_complete_copy: bool = False
     maintained: bool = False  # `threefold source run` or `init` is working on the copy
@@ -111,7 +117,7 @@ async def observe(config: SourceConfig, clock: Clock, timeout_s: float) -> CopyF
     return facts
 
 
-async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -> None:
+async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: SourceSession) -> None:
     """Fill in the facts that the copy's server knows: the copy's state, its worker and its tables.
 
     Afterwards ``facts.error`` is empty only if the source need not be asked, because the database does not follow it.
@@ -135,7 +141,7 @@ async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -
     facts.error, facts.copy_answered = "the source did not answer in time", True
 
 
-async def read_source(facts: CopyFacts, source: Session, config: SourceConfig, clock: Clock) -> None:
+async def read_source(facts: CopyFacts, source: SourceSession, config: SourceConfig, clock: Clock) -> None:
     """Fill in the facts that the source knows: its identity, the slot, the schema, and what cannot be copied.
 
     Call it after `read_copy`. It briefly waits for the slot to confirm the source's present position, which proves that
@@ -163,7 +169,7 @@ async def read_source(facts: CopyFacts, source: Session, config: SourceConfig, c
     facts.slot, facts.error = slot, ""
 
 
-async def publish_complete_at(control: Session, at: float) -> None:
+async def publish_complete_at(control: SourceSession, at: float) -> None:
     """Show other processes up to which time the copy is complete, as the name of the session that holds its lock.
 
     A write to the database would cost requests to the stores.

@@ -18,10 +18,10 @@ from threefold.features.managed_database.assessment import INTERRUPTED, RESTARTE
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_databases import CopyDatabases
 from threefold.features.managed_database.copy_facts import observe
-from threefold.features.managed_database.copy_state import CopyState
+from threefold.features.managed_database.copy_state import SourceCopyState
 from threefold.features.managed_database.publication import wants
 from threefold.features.managed_database.schema import copied_roles as roles
-from threefold.features.managed_database.source_session import Session, on_copy, on_source
+from threefold.features.managed_database.source_session import SourceSession, on_copy, on_source
 from threefold.features.managed_database.subscription import catch_up
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Refused
@@ -34,7 +34,7 @@ _ADDRESS: Final = ("host", "hostaddr", "port", "service")
 
 
 @dataclass(frozen=True, slots=True)
-class Promotion:
+class PromotionResult:
     """The result of a promotion, for the user.
 
     ``complete_at`` is the time up to which the copy is known to have the source's commits. ``already`` says that it was
@@ -50,7 +50,7 @@ class Promotion:
     warnings: list[str] = field(default_factory=list)
 
 
-async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: bool) -> Promotion:
+async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: bool) -> PromotionResult:
     """Stop the copy from following the source, and open it for the application's writes.
 
     With ``planned``, it first waits for everything that the source has. Otherwise it raises Refused while the source
@@ -69,7 +69,7 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
             async with on_copy(config, config.database) as copy, copy.transaction():
                 await copy.rows("SET synchronous_commit = local")
                 await copy_state.replace_by_comment(copy, found)  # an earlier release kept the state's tables
-            return Promotion(config.database, found.complete_at, already=True)
+            return PromotionResult(config.database, found.complete_at, already=True)
         if planned:
             found = replace(found, complete_at=await _take_last_changes(config, clock, found))
         elif not (force or found.recovered) and await _source_answers(config):
@@ -99,7 +99,7 @@ async def _source_answers(config: SourceConfig) -> bool:
     return await asyncio.to_thread(pq.PGconn.ping, conninfo.encode()) != pq.Ping.NO_RESPONSE
 
 
-async def _take_last_changes(config: SourceConfig, clock: Clock, found: CopyState) -> float | None:
+async def _take_last_changes(config: SourceConfig, clock: Clock, found: SourceCopyState) -> float | None:
     """Wait until the copy has all commits and sequence values of the source, for a planned promotion.
 
     Returns the time by the source's clock up to which the copy is then complete. Raises Refused if the copy is not
@@ -137,7 +137,7 @@ async def _stop_following(databases: CopyDatabases) -> None:
     await databases.drop(config.new_database)
 
 
-async def _open_for_writes(copy: Session, config: SourceConfig, found: CopyState) -> Promotion:
+async def _open_for_writes(copy: SourceSession, config: SourceConfig, found: SourceCopyState) -> PromotionResult:
     """Make a disconnected copy ready for the application, and mark it as promoted.
 
     It fills the materialized views. One transaction then advances the sequences, sets the passwords, and allows writes.
@@ -151,10 +151,10 @@ async def _open_for_writes(copy: Session, config: SourceConfig, found: CopyState
         names = await roles.set_passwords(copy, config)
         await copy.rows(f"ALTER DATABASE {identifier(config.database)} RESET default_transaction_read_only")
         await copy_state.replace_by_comment(copy, found)
-    return Promotion(config.database, found.complete_at, sequences=count, roles=names, warnings=warnings)
+    return PromotionResult(config.database, found.complete_at, sequences=count, roles=names, warnings=warnings)
 
 
-async def _incomplete(copy: Session, config: SourceConfig, found: CopyState) -> list[str]:
+async def _incomplete(copy: SourceSession, config: SourceConfig, found: SourceCopyState) -> list[str]:
     """Return a warning for each reason why the copy may lack rows or schema changes of the source."""
     tables = await copy_state.tables(copy)
     warnings = [f"table {each.name} may lack changes: {each.pending_text}" for each in tables if each.pending]
@@ -175,7 +175,7 @@ async def _incomplete(copy: Session, config: SourceConfig, found: CopyState) -> 
     return warnings
 
 
-async def _refresh_views(copy: Session) -> list[str]:
+async def _refresh_views(copy: SourceSession) -> list[str]:
     """Fill the materialized views, and return a warning for each one that cannot be filled.
 
     A view that reads another fails until that one is filled, so the failed ones are repeated while that helps.

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from psycopg.errors import Diagnostic
 
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.sql_text import identifier, literal
 
@@ -74,7 +74,7 @@ class SourceIdentity:
         return self.database == earlier.database and (same_system or self.major > earlier.major)
 
 
-async def identify(source: Session) -> SourceIdentity:
+async def identify(source: SourceSession) -> SourceIdentity:
     """Ask the source for its identity: its system identifier, database OID, major version and start time."""
     database, started, may_read = await source.row(
         "SELECT oid, extract(epoch FROM pg_postmaster_start_time())::text, "
@@ -94,7 +94,7 @@ class SourceRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class CopyState:
+class SourceCopyState:
     """What a copy's database records about itself: its slot, its schema, and whether it may follow the source."""
 
     slot: str  # also the name of the subscription; each new copy has another
@@ -129,13 +129,13 @@ class TrackedTable:
         return "not compared since a restart or an interruption" if self.pending == UNVERIFIED else self.pending
 
 
-async def create(copy: Session, slot: str, source: SourceIdentity) -> None:
+async def create(copy: SourceSession, slot: str, source: SourceIdentity) -> None:
     """Create the state's tables in a new copy, with the name of its slot and the identities of both servers."""
     values = f"{literal(slot)}, {_SERVER}, {literal(json.dumps(asdict(SourceRecord(source))))}"
     await copy.rows(f"{_TABLES} INSERT INTO threefold_source.state (slot, server, source) VALUES ({values})")
 
 
-async def read(copy: Session) -> CopyState | None:
+async def read(copy: SourceSession) -> SourceCopyState | None:
     """Return the state of the copy in the session's database, or None if that database is not a copy."""
     if not await copy.value(_EXISTS):
         return await _read_promoted(copy)
@@ -147,18 +147,20 @@ async def read(copy: Session) -> CopyState | None:
     if kept := row.source:
         record = SourceRecord(SourceIdentity(**kept["identity"]), kept["interrupted"], kept["went_back"])
         row = row._replace(source=record)
-    return CopyState(*row)
+    return SourceCopyState(*row)
 
 
-async def _read_promoted(copy: Session) -> CopyState | None:
+async def _read_promoted(copy: SourceSession) -> SourceCopyState | None:
     """Return the state of a promoted copy from the comment on its database, or None without such a comment."""
     query = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = current_database()"
     if not (found := _PROMOTED.search(await copy.value(query) or "")):
         return None
-    return CopyState(found[1], True, False, True, "", "", "", None if found[2] == "None" else float(found[2]), None)
+    return SourceCopyState(
+        found[1], True, False, True, "", "", "", None if found[2] == "None" else float(found[2]), None
+    )
 
 
-async def replace_by_comment(copy: Session, found: CopyState) -> None:
+async def replace_by_comment(copy: SourceSession, found: SourceCopyState) -> None:
     """Mark the database as promoted: replace the state's tables by a comment, within the caller's transaction.
 
     Only the unapplied changes stay, if there are any. The roles that may read all tables may then read them too.
@@ -177,7 +179,7 @@ async def replace_by_comment(copy: Session, found: CopyState) -> None:
     await copy.rows("DROP TABLE threefold_source.state, threefold_source.tables")
 
 
-async def update(copy: Session, **values: Any) -> None:
+async def update(copy: SourceSession, **values: Any) -> None:
     """Set columns of the copy's state to the given values.
 
     It writes only if a value changes, so that an idle copy sends nothing to the stores.
@@ -188,7 +190,7 @@ async def update(copy: Session, **values: Any) -> None:
     await copy.rows(f"UPDATE threefold_source.state SET {changes} WHERE {differs}")
 
 
-async def tables(copy: Session) -> list[TrackedTable]:
+async def tables(copy: SourceSession) -> list[TrackedTable]:
     """Return the records of all tables that the copy tracks, by name, whether or not their rows are copied."""
     rows = await copy.rows(
         "SELECT source_oid, local_oid, local_oid::regclass::text AS name, columns, shape, storage, copied, pending, "
@@ -198,7 +200,7 @@ async def tables(copy: Session) -> list[TrackedTable]:
     return [TrackedTable(*row) for row in rows]
 
 
-async def mark_pending(copy: Session, local_oid: int, reason: str) -> None:
+async def mark_pending(copy: SourceSession, local_oid: int, reason: str) -> None:
     """Record that the rows of a copied table and of its partitions may differ from the source's, and why.
 
     A table that is not loaded yet keeps that reason. A comparison or load that is running no longer counts
@@ -211,7 +213,7 @@ async def mark_pending(copy: Session, local_oid: int, reason: str) -> None:
     )
 
 
-async def mark_unverified(copy: Session) -> bool:
+async def mark_unverified(copy: SourceSession) -> bool:
     """Make every copied table pending, so that it is compared, and return whether any was not pending before."""
     had_equal = await copy.value("SELECT true FROM threefold_source.tables WHERE copied AND pending = ''")
     await copy.rows(
@@ -221,14 +223,14 @@ async def mark_unverified(copy: Session) -> bool:
     return bool(had_equal)
 
 
-async def record_source(copy: Session, record: SourceRecord) -> None:
+async def record_source(copy: SourceSession, record: SourceRecord) -> None:
     """Save what is known about the source's continuity, and add the column for that to an earlier release's copy."""
     if not await copy.value("SELECT to_jsonb(s) ? 'source' FROM threefold_source.state s"):
         await copy.rows("ALTER TABLE threefold_source.state ADD source jsonb")
     await update(copy, source=asdict(record))
 
 
-async def record_checked(copy: Session, record: SourceRecord) -> None:
+async def record_checked(copy: SourceSession, record: SourceRecord) -> None:
     """Record that the present starts of both servers are checked, so that neither counts as restarted.
 
     The caller has made the tables pending that a restart of either server may have affected.
@@ -237,13 +239,13 @@ async def record_checked(copy: Session, record: SourceRecord) -> None:
     await update(copy, started_at=await copy.value("SELECT pg_postmaster_start_time()::text"))
 
 
-async def is_unchanged(copy: Session, table: TrackedTable) -> bool:
+async def is_unchanged(copy: SourceSession, table: TrackedTable) -> bool:
     """Return whether a table's record still has the version of ``table``, and so was not marked or changed since."""
     query = f"SELECT version FROM threefold_source.tables WHERE source_oid = {table.source_oid}"
     return bool(await copy.value(query) == table.version)
 
 
-async def mark_equal(copy: Session, table: TrackedTable) -> None:
+async def mark_equal(copy: SourceSession, table: TrackedTable) -> None:
     """Record that a table's rows equal the source's, and delete its unapplied changes.
 
     It has no effect if the table became pending again after ``table`` was read.
@@ -255,7 +257,7 @@ async def mark_equal(copy: Session, table: TrackedTable) -> None:
     )
 
 
-async def wait_for_stores(copy: Session) -> None:
+async def wait_for_stores(copy: SourceSession) -> None:
     """Wait until two stores have everything that the copy's server has committed so far, by committing a write.
 
     This relies on that server's commits waiting for the DRaaS server; assessment.py reports it if they do not. Raises

@@ -10,14 +10,14 @@ import psycopg
 
 from threefold.features.managed_database import table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.source_session import Session
-from threefold.features.managed_database.table_catalog import Table
+from threefold.features.managed_database.source_session import SourceSession
+from threefold.features.managed_database.table_catalog import CatalogTable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.sql_text import identifier, literal
 from threefold.kernel.report import Report
 
 
-def wants(table: Table, config: SourceConfig) -> bool:
+def wants(table: CatalogTable, config: SourceConfig) -> bool:
     """Decide whether the table's rows belong in the copy, whether or not they can be copied.
 
     Those of unlogged and excluded tables do not. Partitions are published, not their parents.
@@ -28,7 +28,7 @@ def wants(table: Table, config: SourceConfig) -> bool:
 class Publication:
     """The publication on the source that lists the tables whose changes the copy receives."""
 
-    def __init__(self, source: Session, config: SourceConfig) -> None:
+    def __init__(self, source: SourceSession, config: SourceConfig) -> None:
         """Refer to the publication that ``config`` names on the session ``source``, without creating it."""
         self._source = source
         self._config = config
@@ -44,11 +44,11 @@ class Publication:
         if not await self.exists():
             await self._source.rows(f"CREATE PUBLICATION {self._name}")
 
-    def copies(self, table: Table) -> bool:
+    def copies(self, table: CatalogTable) -> bool:
         """Decide whether the table's rows are copied: they belong in the copy, and nothing prevents it."""
         return wants(table, self._config) and self._obstacle(table) is None
 
-    async def gaps(self, tables: list[Table]) -> list[Finding]:
+    async def gaps(self, tables: list[CatalogTable]) -> list[Finding]:
         """Return a finding for each table, and for large objects, that cannot be copied and are not excluded."""
         found = [obstacle for table in tables if wants(table, self._config) and (obstacle := self._obstacle(table))]
         large_objects = await self._source.value("SELECT EXISTS (SELECT FROM pg_largeobject_metadata)")
@@ -97,7 +97,7 @@ class Publication:
         """Return the statement that removes the table ``name`` from the publication."""
         return f"ALTER PUBLICATION {self._name} DROP TABLE ONLY {name}"
 
-    def _statement(self, table: Table) -> str:
+    def _statement(self, table: CatalogTable) -> str:
         """Return the SQL that publishes a copied table with a usable replica identity, or unpublishes any other.
 
         Returns "" if nothing has to change.
@@ -112,7 +112,7 @@ class Publication:
             statements.append(f"ALTER PUBLICATION {self._name} ADD TABLE ONLY {table.name}")
         return "; ".join(statements)
 
-    def _obstacle(self, table: Table) -> Finding | None:
+    def _obstacle(self, table: CatalogTable) -> Finding | None:
         """Return why a table cannot be copied, with the remedy, or None if it can."""
         role = identifier(self._source.info.user)
         if not table.owned:

@@ -3,10 +3,10 @@
 The worker then need not wait for the stores in each commit. The relay speaks the server's side of PostgreSQL's
 protocol, as far as a subscription uses it.
 
-`Relay` is the socket to which the subscription connects in place of the source. It passes on the worker's queries until
-the stream starts. It is an abstract Unix socket, so the two processes need no common folder. The subscription proves
-itself with a random password. It checks the socket's user (``requirepeer``), because any user can take the name when
-this process has ended.
+`SubscriptionRelay` is the socket to which the subscription connects in place of the source. It passes on the worker's
+queries until the stream starts. It is an abstract Unix socket, so the two processes need no common folder. The
+subscription proves itself with a random password. It checks the socket's user (``requirepeer``), because any user can
+take the name when this process has ended.
 
 `Forwarding` then carries one stream of changes, and the confirmations for it. The worker reports three positions
 (`send_feedback` in PostgreSQL's worker.c). It has committed every transaction that ends at or before the third,
@@ -34,7 +34,7 @@ from psycopg.conninfo import make_conninfo
 from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.source_session import (
-    Session,
+    SourceSession,
     cancel_all,
     message_of,
     on_copy,
@@ -142,7 +142,12 @@ class Forwarding:
     """
 
     def __init__(
-        self, source: Session, copy: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, clock: Clock
+        self,
+        source: SourceSession,
+        copy: SourceSession,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        clock: Clock,
     ) -> None:
         self._clock = clock
         self._source = source
@@ -226,7 +231,7 @@ class Forwarding:
                 await self._source.drain()
 
 
-class Relay:
+class SubscriptionRelay:
     """Accepts the connections of the copy's subscription, and connects each one to the source.
 
     The subscription connects with ``dsn`` and ``password``. ``dsn`` is empty until `listening` has opened the socket.
@@ -266,7 +271,7 @@ class Relay:
                     server.close()
                 await cancel_all(list(self._connections))
 
-    async def probe(self, copy: Session) -> str:
+    async def probe(self, copy: SourceSession) -> str:
         """Test whether the copy's server can connect to the relay, and return why not, or "" if it can.
 
         The test is a CREATE SUBSCRIPTION that always fails, at best for its wrong password. The relay also remembers
@@ -328,7 +333,7 @@ class Relay:
         return parameters.get("client_encoding", "UTF8")
 
 
-async def _execute(source: Session, query: bytes) -> pq.abc.PGresult:
+async def _execute(source: SourceSession, query: bytes) -> pq.abc.PGresult:
     """Run a query on the source directly through libpq, and return its raw result. Raises Unavailable.
 
     A cursor would refuse a stream, and an encoding that Python lacks.
@@ -340,7 +345,7 @@ async def _execute(source: Session, query: bytes) -> pq.abc.PGresult:
     return result
 
 
-async def _forward_queries(source: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _forward_queries(source: SourceSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Complete the subscription's login, and pass its queries to the source until one of them starts the stream."""
     reply = _login_accepted({name: source.pgconn.parameter_status(name) or b"" for name in _PARAMETERS})
     while reply != _COPY_BOTH:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.output.sql_text import literal
 
 _SEQUENCES: Final = """
@@ -28,12 +28,12 @@ WHERE typcategory = 'N' AND relkind IN ('r', 'p') AND (attrelid, attnum) IN (
 _PER_QUERY: Final = 200
 
 
-async def read(session: Session, config: SourceConfig) -> list[Any]:
+async def read(session: SourceSession, config: SourceConfig) -> list[Any]:
     """Return the sequences in the copied schemas, except those of extensions, each as a row of `_SEQUENCES`."""
     return await session.rows(_SEQUENCES.format(schemas=config.schemas))
 
 
-async def copy_values(source: Session, copy: Session, config: SourceConfig) -> None:
+async def copy_values(source: SourceSession, copy: SourceSession, config: SourceConfig) -> None:
     """Set each sequence of the copy to its present value on the source, if that is readable and within its range."""
     local = {each.name: each for each in await read(copy, config)}
     names = [each.name for each in await read(source, config) if each.readable and each.name in local]
@@ -51,7 +51,7 @@ async def copy_values(source: Session, copy: Session, config: SourceConfig) -> N
             await copy.rows(";".join(changes))
 
 
-async def advance(copy: Session, config: SourceConfig) -> tuple[int, list[str]]:
+async def advance(copy: SourceSession, config: SourceConfig) -> tuple[int, list[str]]:
     """Move each sequence of the copy past all values in use, and by a margin, before the application writes.
 
     For example, a sequence is at 100, its column has 130, and `sequence_margin` is 1,000: it is set to 1,130. Returns

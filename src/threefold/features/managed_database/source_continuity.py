@@ -23,9 +23,9 @@ from typing import Any, Final, NamedTuple
 
 from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.copy_state import CopyState, SourceRecord, identify
+from threefold.features.managed_database.copy_state import SourceCopyState, SourceRecord, identify
 from threefold.features.managed_database.rows.slot_changes import has_commit
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
 
@@ -62,7 +62,7 @@ class Continuity:
     """
 
     def __init__(
-        self, source: Session, copy: Session, config: SourceConfig, received: Received, report: Report
+        self, source: SourceSession, copy: SourceSession, config: SourceConfig, received: Received, report: Report
     ) -> None:
         self._source = source
         self._copy = copy
@@ -77,14 +77,14 @@ class Continuity:
         if status.streaming:
             self._received.position, self._watched = max(self._received.position, status.received), True
 
-    async def is_settled(self, found: CopyState) -> bool:
+    async def is_settled(self, found: SourceCopyState) -> bool:
         """Decide whether a worker that is running may continue without `check_servers`.
 
         It may if neither server has restarted since the last check, and no interruption is recorded.
         """
         return not found.restarted and found.source == SourceRecord(await identify(self._source))
 
-    async def check_servers(self, found: CopyState, status: Any, slot: Any, *, was_streaming: bool) -> None:
+    async def check_servers(self, found: SourceCopyState, status: Any, slot: Any, *, was_streaming: bool) -> None:
         """Check what may have happened to both servers before these sessions, once and with a stopped worker.
 
         All tables become pending if a restart of either server, or a slot that is ahead, may have skipped changes.

@@ -30,13 +30,19 @@ from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_databases import CopyDatabases
 from threefold.features.managed_database.copy_facts import CopyFacts, publish_complete_at, read_copy, read_source
 from threefold.features.managed_database.copy_maintenance import CopyComplete, Maintenance
-from threefold.features.managed_database.copy_state import OTHER_SYSTEM, OTHER_SYSTEM_HINT, CopyState, identify
+from threefold.features.managed_database.copy_state import OTHER_SYSTEM, OTHER_SYSTEM_HINT, SourceCopyState, identify
 from threefold.features.managed_database.publication import Publication
-from threefold.features.managed_database.relay import Relay
+from threefold.features.managed_database.relay import SubscriptionRelay
 from threefold.features.managed_database.rows.table_check import TableCheck
 from threefold.features.managed_database.schema.sync import SchemaSync
 from threefold.features.managed_database.source_continuity import CannotContinue, Received
-from threefold.features.managed_database.source_session import Session, message_of, on_copy, on_source, until_first
+from threefold.features.managed_database.source_session import (
+    SourceSession,
+    message_of,
+    on_copy,
+    on_source,
+    until_first,
+)
 from threefold.features.managed_database.stream_keeper import StreamKeeper
 from threefold.features.managed_database.subscription import Subscription
 from threefold.kernel.clock import Clock
@@ -93,7 +99,7 @@ class Measurement:
         """Count for the metrics a table that has differed from the source without a migration."""
         self._differences += 1
 
-    async def take(self, databases: CopyDatabases, source: Session, copy: Session) -> None:
+    async def take(self, databases: CopyDatabases, source: SourceSession, copy: SourceSession) -> None:
         """Measure the copy on both servers, update its condition, and publish up to when it is complete.
 
         On a busy source, the slot is always a little behind. So each measurement remembers the source's WAL position
@@ -111,7 +117,7 @@ class Measurement:
             await publish_complete_at(databases.control, facts.complete_at)
         self._condition, self._measured_at = assess_copy(facts, self._config), self._clock.monotonic()
 
-    async def save(self, copy: Session, position: int) -> None:
+    async def save(self, copy: SourceSession, position: int) -> None:
         """Record in the copy, for a recovery, up to which time it is complete.
 
         Nothing is written while that is unknown, or while the subscription's ``position`` is the same as at the last
@@ -169,9 +175,9 @@ class Follower:
         self._clock = clock
         self._report = report
         self._progress = progress
-        self._relay = Relay(config, clock)
+        self._relay = SubscriptionRelay(config, clock)
         self._once = False
-        self._sessions: list[Session] = []
+        self._sessions: list[SourceSession] = []
         self._logged_at: dict[str, float] = {}
         self._received: defaultdict[str, Received] = defaultdict(Received)  # by slot
 
@@ -264,7 +270,7 @@ class Follower:
             return True
         return False
 
-    async def _begin_again(self, databases: CopyDatabases, chosen: CopyState, reason: str) -> None:
+    async def _begin_again(self, databases: CopyDatabases, chosen: SourceCopyState, reason: str) -> None:
         """Begin a new copy because the ``chosen`` one cannot continue, and log how to recover the previous one."""
         async with on_source(self._config) as source:
             await self._check_source(source, chosen)
@@ -273,7 +279,7 @@ class Follower:
         hint = f"for rows that only the previous copy has: `threefold recover --to {now} --into DIR`"
         self._report(f"{reason}: making a new copy", level="warning", slot=chosen.slot, hint=hint)
 
-    async def _choose(self, databases: CopyDatabases) -> tuple[str, CopyState]:
+    async def _choose(self, databases: CopyDatabases) -> tuple[str, SourceCopyState]:
         """Return the name and the state of the database to work on: an unfinished new copy, or else the complete one.
 
         It also drops a replaced copy, and disconnects the complete one while a new one is built. Raises Fenced for a
@@ -296,7 +302,7 @@ class Follower:
                 await databases.disconnect(config.database, source)
         return config.new_database if new else config.database, chosen
 
-    async def _check_source(self, source: Session, chosen: CopyState) -> None:
+    async def _check_source(self, source: SourceSession, chosen: SourceCopyState) -> None:
         """Raise Refused unless the source is the database from which the ``chosen`` copy was made.
 
         A copy must not be replaced by that of an empty or another database.
@@ -309,13 +315,15 @@ class Follower:
         if chosen.source and not (await identify(source)).continues(chosen.source.identity):
             raise Refused(OTHER_SYSTEM, hint=OTHER_SYSTEM_HINT)
 
-    def _keeper(self, source: Session, copy: Session, slot: str, relay: Relay | None = None) -> StreamKeeper:
+    def _keeper(
+        self, source: SourceSession, copy: SourceSession, slot: str, relay: SubscriptionRelay | None = None
+    ) -> StreamKeeper:
         """Create the `StreamKeeper` for a slot's worker. Without ``relay``, the worker connects directly."""
         return StreamKeeper(
             source, copy, self._config, slot, self._received[slot], relay=relay, clock=self._clock, report=self._report
         )
 
-    async def _reachable_relay(self, copy: Session) -> Relay | None:
+    async def _reachable_relay(self, copy: SourceSession) -> SubscriptionRelay | None:
         """Return the relay if the copy's server can connect to it, and otherwise log a warning and return None."""
         if reason := await self._relay.probe(copy):
             text = "the copy's server cannot connect to this process, so each transaction waits for the stores"
@@ -333,7 +341,7 @@ class Follower:
         async with AsyncExitStack() as stack:
             self._sessions = [databases.control]
 
-            async def connect() -> tuple[Session, Session]:
+            async def connect() -> tuple[SourceSession, SourceSession]:
                 """Open a session on the source and one on the copy, which stay open as long as the loops run."""
                 pair = (
                     await stack.enter_async_context(on_source(config)),
@@ -361,12 +369,12 @@ class Follower:
                 self._repeat(lambda: self._save(keeper, slot, *saving)),
             )
 
-    async def _measure(self, databases: CopyDatabases, source: Session, copy: Session) -> float:
+    async def _measure(self, databases: CopyDatabases, source: SourceSession, copy: SourceSession) -> float:
         """Measure the copy's condition once, and return the seconds until the next measurement."""
         await self.measurement.take(databases, source, copy)
         return self._config.interval_s
 
-    async def _save(self, keeper: StreamKeeper, slot: str, source: Session, copy: Session) -> float:
+    async def _save(self, keeper: StreamKeeper, slot: str, source: SourceSession, copy: SourceSession) -> float:
         """Copy the values of the sequences, record up to when the copy is complete, and return the next pause.
 
         The sequences wait until ``keeper`` has checked that the source continues the copy.

@@ -22,9 +22,9 @@ from threefold.features.managed_database.schema import copied_roles
 from threefold.features.managed_database.schema.dump import DumpEntry, dump_copy, dump_source
 from threefold.features.managed_database.schema.schema_pass import Equivalents, SchemaPass, SourceSchema
 from threefold.features.managed_database.schema.sync import SchemaSync, omitted_extensions
-from threefold.features.managed_database.source_session import Session, on_copy, on_source
+from threefold.features.managed_database.source_session import SourceSession, on_copy, on_source
 from threefold.features.managed_database.subscription import refuse_if_synchronous, slots_of
-from threefold.features.managed_database.table_catalog import Table
+from threefold.features.managed_database.table_catalog import CatalogTable
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
@@ -85,7 +85,7 @@ async def check(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock
     return sorted(found, key=lambda each: not each.is_fault)
 
 
-def _of_servers(source: Session, theirs: Any, ours: Any) -> Iterator[Finding]:
+def _of_servers(source: SourceSession, theirs: Any, ours: Any) -> Iterator[Finding]:
     """Yield the findings about the versions and settings of both servers, and about the rights of the source's role.
 
     ``theirs`` is the source's row of `_SERVER`, and ``ours`` that of the copy's server.
@@ -134,7 +134,7 @@ def _of_servers(source: Session, theirs: Any, ours: Any) -> Iterator[Finding]:
         yield Finding("source-without-password", Severity.NOTE, text, f"require a password for {role}")
 
 
-async def _of_slots(source: Session, databases: CopyDatabases, server: Any) -> AsyncIterator[Finding]:
+async def _of_slots(source: SourceSession, databases: CopyDatabases, server: Any) -> AsyncIterator[Finding]:
     """Yield the findings about replication: its login, the free slots, other copies' slots, and a taken database name.
 
     ``server`` is the source's row of `_SERVER`.
@@ -175,7 +175,7 @@ async def _of_slots(source: Session, databases: CopyDatabases, server: Any) -> A
 
 
 async def _of_content(
-    source: Session, control: Session, config: SourceConfig, tables: list[Table]
+    source: SourceSession, control: SourceSession, config: SourceConfig, tables: list[CatalogTable]
 ) -> AsyncIterator[Finding]:
     """Yield notes about the tables, extensions and sequences that the copy leaves out or handles specially."""
     copied = list(filter(Publication(source, config).copies, tables))
@@ -272,7 +272,7 @@ async def rehearse(config: SourceConfig, find_pg_dump: Callable[[int], Path], cl
             return [_not_tried(error.message)]
 
 
-async def _try_schema(source: Session, config: SourceConfig, pg_dump: Path) -> list[Finding]:
+async def _try_schema(source: SourceSession, config: SourceConfig, pg_dump: Path) -> list[Finding]:
     """Create the source's roles and schema in template1 of the copy's server, roll back, and return what failed."""
     async with on_copy(config, _DATABASE) as copy:
         theirs, ours = await source.row(LOCALE), await copy.row(LOCALE)
@@ -294,7 +294,9 @@ async def _try_schema(source: Session, config: SourceConfig, pg_dump: Path) -> l
             return _findings(await _failures(copy, config, schema, have))
 
 
-async def _failures(copy: Session, config: SourceConfig, want: SourceSchema, have: list[DumpEntry]) -> dict[str, str]:
+async def _failures(
+    copy: SourceSession, config: SourceConfig, want: SourceSchema, have: list[DumpEntry]
+) -> dict[str, str]:
     """Apply the source's schema, and return the statements that keep failing, each with the server's message.
 
     The failed statements are repeated as long as they become fewer.

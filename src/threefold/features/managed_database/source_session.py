@@ -64,7 +64,7 @@ _COPY: Final = {
 _TRANSIENT: Final = ("08", "40", "53", "55P03", "57", "58")
 _POOL_PROBES: Final = 5
 
-# psycopg warns of the connection that `Session.cancel_safe` ends on purpose.
+# psycopg warns of the connection that `SourceSession.cancel_safe` ends on purpose.
 logging.getLogger("psycopg").addFilter(  # noqa: TID251
     lambda record: not str(record.msg).startswith("query cancellation interrupted")
 )
@@ -73,7 +73,7 @@ logging.getLogger("psycopg").addFilter(  # noqa: TID251
 _POLL_S: Final = 0.3  # less than deadlock_timeout, after which PostgreSQL could abort the migration
 
 
-class Session(psycopg.AsyncConnection[Any]):
+class SourceSession(psycopg.AsyncConnection[Any]):
     """A connection in autocommit mode. Queries have no parameters, because replication connections allow none."""
 
     async def rows(self, query: str) -> list[Any]:
@@ -135,7 +135,7 @@ class Session(psycopg.AsyncConnection[Any]):
             raise
 
 
-def on_source(config: SourceConfig, **options: str) -> AbstractAsyncContextManager[Session]:
+def on_source(config: SourceConfig, **options: str) -> AbstractAsyncContextManager[SourceSession]:
     """Open a session on the source, as a context. ``options`` are further parameters of the connection.
 
     Its waits for locks are short, and its commits do not wait for a synchronous standby.
@@ -143,7 +143,7 @@ def on_source(config: SourceConfig, **options: str) -> AbstractAsyncContextManag
     return _session("the source", config.source_dsn, config.source_password, _SOURCE, options)
 
 
-def on_copy(config: SourceConfig, database: str = "") -> AbstractAsyncContextManager[Session]:
+def on_copy(config: SourceConfig, database: str = "") -> AbstractAsyncContextManager[SourceSession]:
     """Open a superuser's session on the copy's server, as a context.
 
     ``database`` is by default the one of [system], from which databases are created and renamed.
@@ -154,7 +154,7 @@ def on_copy(config: SourceConfig, database: str = "") -> AbstractAsyncContextMan
 @asynccontextmanager
 async def _session(
     server: str, dsn: str, password: str, settings: dict[str, str], options: dict[str, str]
-) -> AsyncIterator[Session]:
+) -> AsyncIterator[SourceSession]:
     """Connect to the source or the copy, check the server, apply the ``settings``, and close the session at the exit.
 
     ``server`` names it in errors. It refuses an unknown newer PostgreSQL, a role on the copy that is no superuser, and
@@ -184,10 +184,10 @@ async def _session(
         await session.close()
 
 
-async def _connect(server: str, conninfo: str, password: str, *, is_source: bool) -> Session:
+async def _connect(server: str, conninfo: str, password: str, *, is_source: bool) -> SourceSession:
     """Open a connection in autocommit mode. Raises Unavailable, with a hint at the settings for this ``server``."""
     try:
-        return await Session.connect(
+        return await SourceSession.connect(
             conninfo, password=password or None, autocommit=True, row_factory=namedtuple_row, prepare_threshold=None
         )
     except psycopg.Error as error:
@@ -197,7 +197,7 @@ async def _connect(server: str, conninfo: str, password: str, *, is_source: bool
         raise Unavailable(f"cannot connect to {server}: {reason}", hint=hint) from None
 
 
-async def refuse_shared(*sessions: Session) -> None:
+async def refuse_shared(*sessions: SourceSession) -> None:
     """Raise Refused unless each of these sessions keeps a server process of its own.
 
     Through a transaction pooler, settings would reach other clients. A proxy gives each client its own process, and is
@@ -243,7 +243,7 @@ def message_of(error: BaseException) -> str:
 
 
 @asynccontextmanager
-async def yielding(source: Session, reader: str) -> AsyncIterator[None]:
+async def yielding(source: SourceSession, reader: str) -> AsyncIterator[None]:
     """While the block runs, cancel a reader's query on the source as soon as another session waits for its locks.
 
     ``reader`` is a condition on pg_stat_activity that selects the reader. ``source`` is another session, which is idle

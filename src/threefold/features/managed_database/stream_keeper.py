@@ -9,10 +9,10 @@ import psycopg
 
 from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.relay import Relay
+from threefold.features.managed_database.relay import SubscriptionRelay
 from threefold.features.managed_database.rows import bridge
 from threefold.features.managed_database.source_continuity import CannotContinue, Continuity, Received
-from threefold.features.managed_database.source_session import Session, message_of
+from threefold.features.managed_database.source_session import SourceSession, message_of
 from threefold.features.managed_database.subscription import Subscription, enable_failover, slot_status
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
@@ -34,13 +34,13 @@ class StreamKeeper:
 
     def __init__(
         self,
-        source: Session,
-        copy: Session,
+        source: SourceSession,
+        copy: SourceSession,
         config: SourceConfig,
         slot: str,
         received: Received,
         *,
-        relay: Relay | None,
+        relay: SubscriptionRelay | None,
         clock: Clock,
         report: Report,
     ) -> None:

@@ -26,8 +26,8 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.relay import HOST_PREFIX, Relay
-from threefold.features.managed_database.source_session import Session, on_source
+from threefold.features.managed_database.relay import HOST_PREFIX, SubscriptionRelay
+from threefold.features.managed_database.source_session import SourceSession, on_source
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -49,7 +49,7 @@ _TEMPORARY: Final = "base/pgsql_tmp"
 _HERE: Final = "subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
 
 
-async def is_required_standby(session: Session, name: str) -> bool:
+async def is_required_standby(session: SourceSession, name: str) -> bool:
     """Check whether no commit of this server can return without the confirmation of the standby ``name``.
 
     PostgreSQL counts senders, not names: a second sender with any listed name confirms in the place of ``name``.
@@ -59,7 +59,7 @@ async def is_required_standby(session: Session, name: str) -> bool:
     return our_ack_is_required(names, name) and all(connected[each] <= 1 for each in listed_standbys(names))
 
 
-async def is_listed_standby(session: Session, name: str) -> bool:
+async def is_listed_standby(session: SourceSession, name: str) -> bool:
     """Check whether the server's synchronous_standby_names lists this standby, so that commits may wait for it."""
     return name in listed_standbys(await session.value("SHOW synchronous_standby_names"))
 
@@ -67,7 +67,7 @@ async def is_listed_standby(session: Session, name: str) -> bool:
 class Subscription:
     """Controls one copy's subscription and its worker. The subscription has the same name as its ``slot``."""
 
-    def __init__(self, copy: Session, config: SourceConfig, slot: str, clock: Clock) -> None:
+    def __init__(self, copy: SourceSession, config: SourceConfig, slot: str, clock: Clock) -> None:
         """Refer to the subscription named ``slot`` on the session ``copy``, without creating it."""
         self._copy = copy
         self._config = config
@@ -129,7 +129,7 @@ class Subscription:
             await self._clock.sleep(_POLL_S)
         await copy_state.wait_for_stores(self._copy)
 
-    async def start(self, relay: Relay | None) -> None:
+    async def start(self, relay: SubscriptionRelay | None) -> None:
         """Enable the subscription, and wait until its worker streams or has stopped with an error.
 
         Call it after `stop`. The worker connects through ``relay``, or directly if that is None. Raises Unavailable if
@@ -156,7 +156,7 @@ class Subscription:
         )
         return {oid for (oid,) in rows}
 
-    async def refresh(self, relay: Relay | None) -> None:
+    async def refresh(self, relay: SubscriptionRelay | None) -> None:
         """Subscribe to the tables that are published now. Their rows are loaded by `rows.load`."""
         await copy_state.wait_for_stores(self._copy)
         async with self._password(relay if (await self.status()).relayed else None):
@@ -185,7 +185,7 @@ class Subscription:
         """
         return f"{_TEMPORARY}/pgsql_tmp.{''.join(filter(str.isalnum, self._slot))}"
 
-    def _connection(self, relay: Relay | None) -> str:
+    def _connection(self, relay: SubscriptionRelay | None) -> str:
         """Return the subscription's connection string as an SQL literal: to the relay, or else to the source.
 
         It names the password file. Its empty password overrides PGPASSWORD of the server's environment.
@@ -194,7 +194,7 @@ class Subscription:
         return literal(make_conninfo(relay.dsn if relay else checked_conninfo(self._config.source_dsn), **options))
 
     @asynccontextmanager
-    async def _password(self, relay: Relay | None) -> AsyncIterator[None]:
+    async def _password(self, relay: SubscriptionRelay | None) -> AsyncIterator[None]:
         """Create the password file on the copy's server for the length of the block, so that a worker can connect.
 
         It has the password of ``relay``, or else that of the source. The password is sent as COPY data, which no log
@@ -220,7 +220,7 @@ class Subscription:
         await self._copy.rows(f"COPY (SELECT WHERE false) TO PROGRAM {literal(f'rm -f {self._password_file}')}")
 
 
-async def slot_status(source: Session, slot: str) -> Any:
+async def slot_status(source: SourceSession, slot: str) -> Any:
     """Return the state of a slot on the source as a row, or None if the source has dropped or invalidated the slot.
 
     ``confirmed`` is the slot's position and ``flushed`` the end of the source's WAL, both as integers. ``retained`` is
@@ -244,7 +244,7 @@ async def enable_failover(config: SourceConfig, slot: str) -> None:
         await source.rows(f"ALTER_REPLICATION_SLOT {identifier(slot)} (FAILOVER true)")
 
 
-async def refuse_if_synchronous(source: Session, config: SourceConfig) -> None:
+async def refuse_if_synchronous(source: SourceSession, config: SourceConfig) -> None:
     """Raise Refused if the source lists the copy as a synchronous standby, so that its slot must stay.
 
     Without the slot, commits would wait forever; and the creation of a new slot waits for those commits.
@@ -256,7 +256,7 @@ async def refuse_if_synchronous(source: Session, config: SourceConfig) -> None:
         )
 
 
-async def slots_of(source: Session, config: SourceConfig) -> list[str]:
+async def slots_of(source: SourceSession, config: SourceConfig) -> list[str]:
     """Return the names of the source's slots that belong to any copy of this system."""
     rows = await source.rows(
         "SELECT slot_name FROM pg_replication_slots WHERE database = current_database() "
@@ -265,14 +265,14 @@ async def slots_of(source: Session, config: SourceConfig) -> list[str]:
     return [name for (name,) in rows]
 
 
-async def drop_slot(source: Session, slot: str) -> None:
+async def drop_slot(source: SourceSession, slot: str) -> None:
     """Drop a slot on the source, if it exists. That fails while a subscriber uses the slot."""
     await source.rows(
         f"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {literal(slot)}"
     )
 
 
-async def catch_up(source: Session, slot: str, clock: Clock) -> None:
+async def catch_up(source: SourceSession, slot: str, clock: Clock) -> None:
     """Wait until the copy has confirmed every transaction that is visible on the source now. Raises Unavailable."""
     marker = Lsn.parse(await source.value("SELECT pg_logical_emit_message(true, 'threefold_source', '')::text"))
     started = clock.monotonic()

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.output.sql_text import literal
 
 
 @dataclass(frozen=True, slots=True)
-class Column:
+class CatalogColumn:
     """A column of a table as the catalog describes it. ``number`` is its attnum, and ``type`` its type as SQL."""
 
     number: int
@@ -24,7 +24,7 @@ class Column:
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class CatalogTable:
     """A table of the source or of the copy, with the facts that decide whether and how its rows can be copied."""
 
     oid: int
@@ -46,7 +46,7 @@ class Table:
     filtered: bool  # the publication was altered, and omits some of its changes
     shape: str  # changes with the table's name, its columns, their types and its membership in the publication
     storage: list[str]  # its file, and the versions of its columns: ALTER TYPE ... USING changes both
-    columns: list[Column]
+    columns: list[CatalogColumn]
 
     @property
     def sent_columns(self) -> list[str]:
@@ -172,17 +172,17 @@ _BY_CONTENT: Final = (
 )
 
 
-async def tables(session: Session, config: SourceConfig) -> list[Table]:
+async def tables(session: SourceSession, config: SourceConfig) -> list[CatalogTable]:
     """Return the tables in the copied schemas of the session's database, by name, except those of extensions."""
     return await _tables(session, config, "true")
 
 
-async def table(session: Session, config: SourceConfig, oid: int) -> Table | None:
+async def table(session: SourceSession, config: SourceConfig, oid: int) -> CatalogTable | None:
     """Return the table with this OID, or None if it is not among those that `tables` returns."""
     return next(iter(await _tables(session, config, f"c.oid = {oid}")), None)
 
 
-async def _tables(session: Session, config: SourceConfig, condition: str) -> list[Table]:
+async def _tables(session: SourceSession, config: SourceConfig, condition: str) -> list[CatalogTable]:
     """Read the tables in the copied schemas that meet an SQL ``condition`` on pg_class, which is named ``c``."""
     query = _TABLES.format(
         publication=literal(config.publication),
@@ -192,10 +192,13 @@ async def _tables(session: Session, config: SourceConfig, condition: str) -> lis
         full_obstacle=_FULL_OBSTACLE,
         omits_actions=_OMITS_ACTIONS,
     )
-    return [Table(*row._replace(columns=[Column(*each) for each in row.columns])) for row in await session.rows(query)]
+    return [
+        CatalogTable(*row._replace(columns=[CatalogColumn(*each) for each in row.columns]))
+        for row in await session.rows(query)
+    ]
 
 
-async def lacks_identity(source: Session, config: SourceConfig) -> bool:
+async def lacks_identity(source: SourceSession, config: SourceConfig) -> bool:
     """Check whether a published table has no usable replica identity, and so rejects the application's updates.
 
     The query is cheap enough to run twice a second.
@@ -208,7 +211,7 @@ async def lacks_identity(source: Session, config: SourceConfig) -> bool:
     return bool(await source.value(query))
 
 
-async def fingerprint(source: Session, config: SourceConfig) -> str:
+async def fingerprint(source: SourceSession, config: SourceConfig) -> str:
     """Return a value that changes whenever the source's schema, roles, privileges or publication change."""
     catalogs = [
         *(f"{name} WHERE {key} IN (SELECT oid FROM relations)" for name, key in _BY_RELATION.items()),

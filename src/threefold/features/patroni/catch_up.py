@@ -82,7 +82,7 @@ class RetryingSource:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class CatchUpResult:
     """The outcome of a catch-up. ``end`` is the end of the log's last complete record."""
 
     outcome: Literal["caught_up", "no_log", "unavailable"]
@@ -92,7 +92,9 @@ class Result:
     warnings: tuple[str, ...] = ()
 
 
-async def catch_up(replica: LocalReplica, source: LogSource, clock: Clock, *, name: str, timeout_s: float) -> Result:
+async def catch_up(
+    replica: LocalReplica, source: LogSource, clock: Clock, *, name: str, timeout_s: float
+) -> CatchUpResult:
     """Give the replica all WAL of the log, and fence the log for it, so that its promotion loses no confirmed commit.
 
     ``name`` is the replica's, for messages. ``timeout_s`` applies to each answer of ``source``. If the log does not
@@ -106,11 +108,11 @@ async def catch_up(replica: LocalReplica, source: LogSource, clock: Clock, *, na
     state = await replica.state()
     if log is None:
         warning = "the stores have no log of this system: this promotion is not protected"
-        return Result("no_log", replayed=state.replayed, warnings=(warning,))
+        return CatchUpResult("no_log", replayed=state.replayed, warnings=(warning,))
     check_system(state, log)
     if _is_unprotected_recovery(replica, state, log):
         warning = "this cluster was recovered, and the log has none of its commits: this promotion is not protected"
-        return Result("no_log", replayed=state.replayed, warnings=(warning,))
+        return CatchUpResult("no_log", replayed=state.replayed, warnings=(warning,))
     await _check(replica, state, source, log)
     written = 0
     if state.history.timeline == log.timeline:  # a newer timeline may be another site's, which the fence finds out
@@ -118,7 +120,7 @@ async def catch_up(replica: LocalReplica, source: LogSource, clock: Clock, *, na
     for _ in range(_MAX_FENCES):
         log = await source.fence(FenceRequest(replica.described(state, name), log.line))
         if log.ready:
-            return Result("caught_up", log.records_end, state.replayed, written, log.warnings)
+            return CatchUpResult("caught_up", log.records_end, state.replayed, written, log.warnings)
         state, more = await _replay(replica, source, log, clock)
         written += more
     raise ThreefoldError("the log grows faster than the replica replays it", hint="stop the old primary")

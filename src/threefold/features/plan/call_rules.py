@@ -14,7 +14,7 @@ from typing import Final
 from threefold.features.calls.switch_record import CallRecord, Centre
 from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.features.plan.failure_entries import SiteFacts, time_of
-from threefold.features.plan.incident_timeline import AUTOMATIC, Entry, Ids, Incident
+from threefold.features.plan.incident_timeline import AUTOMATIC, Ids, Incident, IncidentEntry
 from threefold.kernel.output.words import sentence
 
 CENTRES: Final = {"main": "the main centre", "second": "the second centre"}
@@ -39,7 +39,7 @@ class CallOrder:
 
 def requested(
     incidents: Sequence[Incident], log: Sequence[CallRecord] | None, ids: Ids, now: datetime
-) -> Iterator[CallOrder | Entry]:
+) -> Iterator[CallOrder | IncidentEntry]:
     """Yield an order to move the calls for each unanswered request from the CRM.
 
     A request that is not carried out yields the timeline entry that says why. ``log`` is None if [calls] is not
@@ -61,7 +61,7 @@ def requested(
                 f"Calls were not moved to {CENTRES[to]}: {why}.",
                 {"to": to, "ok": False, "request": request.id},
             )
-            yield Entry(ids.of("calls refused", request.id), incident.id, now, "calls", text, AUTOMATIC, data)
+            yield IncidentEntry(ids.of("calls refused", request.id), incident.id, now, "calls", text, AUTOMATIC, data)
         elif record is None or (not why and _has_no_end(record) and not _is_running(record, now)):
             yield CallOrder(request.id, to, request.author, f"requested in the incident “{incident.title}”")
 
@@ -86,7 +86,7 @@ def automatic(
     return CallOrder(f"{order.request_id}-{len(attempts) + 1}", order.to, order.by, order.reason)
 
 
-def logged(incidents: Sequence[Incident], log: Sequence[CallRecord], ids: Ids, now: datetime) -> list[Entry]:
+def logged(incidents: Sequence[Incident], log: Sequence[CallRecord], ids: Ids, now: datetime) -> list[IncidentEntry]:
     """The entries that the timelines lack for the switches while their incidents were open."""
     entries = []
     for incident in incidents:
@@ -111,15 +111,15 @@ def describe(record: CallRecord) -> str:
     return " ".join(filter(None, (outcomes[record.outcome], sentence(record.text), sentence(record.hint))))
 
 
-def _entry(record: CallRecord, incident: Incident, ids: Ids) -> Entry:
+def _entry(record: CallRecord, incident: Incident, ids: Ids) -> IncidentEntry:
     data: dict[str, object] = {"to": record.to, "ok": record.ok, "outcome": record.outcome, "seconds": record.seconds}
     data |= {"request": record.id, "automatic": not _by_person(record)}
     text = describe(record) + (f"\nReason: {record.reason}" if record.reason else "")
     id_, at = ids.of("calls", incident.id, record.id, record.outcome), record.at + timedelta(seconds=record.seconds)
-    return Entry(id_, incident.id, at, "calls", text, record.by if _by_person(record) else AUTOMATIC, data)
+    return IncidentEntry(id_, incident.id, at, "calls", text, record.by if _by_person(record) else AUTOMATIC, data)
 
 
-def _why_stale(request: Entry, log: Sequence[CallRecord] | None, newest: datetime, now: datetime) -> str:
+def _why_stale(request: IncidentEntry, log: Sequence[CallRecord] | None, newest: datetime, now: datetime) -> str:
     if log is None:
         return "the settings have no [calls] section, so move them in your telephone system"
     if request.at < newest or any(_by_person(each) and each.at > request.at for each in log):

@@ -6,7 +6,7 @@ from collections.abc import Hashable, Sequence
 from typing import Protocol
 
 from threefold.features.plan.plan_copies import Json
-from threefold.features.plan.stored_plan import Reading
+from threefold.features.plan.stored_plan import ExportReading
 
 
 class CrmSource(Protocol):
@@ -21,7 +21,7 @@ class CrmSource(Protocol):
         """A cheap value that differs after every commit."""
         ...
 
-    async def read(self) -> Reading:
+    async def read(self) -> ExportReading:
         """The export, from the primary or else from a standby."""
         ...
 

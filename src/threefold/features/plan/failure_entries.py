@@ -15,11 +15,11 @@ from datetime import datetime, timedelta
 from itertools import count
 from typing import Final
 
-from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.detection.diagnosis import DiagnosisKind
-from threefold.features.failover.failover_policy import Action
-from threefold.features.failover.switching.switch_steps import Step, StepKind, Switch, Switches
-from threefold.features.plan.incident_timeline import AUTOMATIC, Entry, Ids, Incident, incident_of
+from threefold.features.failover.failover_policy import AdvisedAction
+from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches, SwitchStep
+from threefold.features.plan.incident_timeline import AUTOMATIC, Ids, Incident, IncidentEntry, incident_of
 from threefold.features.plan.plan_copies import Json
 from threefold.kernel.output.words import sentence
 
@@ -53,7 +53,7 @@ class SiteFacts:
     primary: str
     switches: Switches
     history: int
-    agent: AgentStatus | None = None
+    agent: SiteAgentStatus | None = None
     suspect_since: datetime | None = None
     reported_at: datetime | None = None
     protection: Json = field(default_factory=dict)
@@ -70,7 +70,7 @@ def history_of(switches: Switches) -> int:
     return 0 if newest is None else newest.number - (not newest.concluded)
 
 
-def next_entries(facts: SiteFacts, incidents: Sequence[Incident], ids: Ids, now: datetime) -> list[Entry]:
+def next_entries(facts: SiteFacts, incidents: Sequence[Incident], ids: Ids, now: datetime) -> list[IncidentEntry]:
     """The entries for the oldest event that the timelines lack. Call it again after saving them."""
     for switch in facts.recent:
         if now - time_of(switch.order) < _MAX_AGE and (entries := _of_switch(switch, facts, incidents, ids)):
@@ -78,20 +78,20 @@ def next_entries(facts: SiteFacts, incidents: Sequence[Incident], ids: Ids, now:
     agent, active = facts.agent, facts.switches.active(facts.primary)
     if agent is None or active.under_way or (agent.active, agent.switch) != (active.site, active.switch_number):
         return []
-    if agent.action == Action.ASK:
+    if agent.action == AdvisedAction.ASK:
         return _of_loss(agent, facts, incidents, ids)
     return _of_recovery(agent, incidents, ids)
 
 
-def time_of(step: Step) -> datetime:
+def time_of(step: SwitchStep) -> datetime:
     return datetime.fromisoformat(step.at)
 
 
-def verdict_began(agent: AgentStatus) -> datetime:
+def verdict_began(agent: SiteAgentStatus) -> datetime:
     return datetime.fromisoformat(agent.at) - timedelta(seconds=agent.verdict_s)
 
 
-def _of_switch(switch: Switch, facts: SiteFacts, incidents: Sequence[Incident], ids: Ids) -> list[Entry]:
+def _of_switch(switch: Switch, facts: SiteFacts, incidents: Sequence[Incident], ids: Ids) -> list[IncidentEntry]:
     homes = {entry.id: incident for incident in incidents for entry in incident.entries}
     steps = {ids.of("switch", switch.number, step.kind.value): step for step in switch.steps}
     home = next((homes[id_] for id_ in steps if id_ in homes), None)
@@ -106,7 +106,7 @@ def _of_switch(switch: Switch, facts: SiteFacts, incidents: Sequence[Incident], 
     return [_step(id_, home, switch, step, facts.protection) for id_, step in steps.items() if id_ not in homes]
 
 
-def _of_loss(agent: AgentStatus, facts: SiteFacts, incidents: Sequence[Incident], ids: Ids) -> list[Entry]:
+def _of_loss(agent: SiteAgentStatus, facts: SiteFacts, incidents: Sequence[Incident], ids: Ids) -> list[IncidentEntry]:
     at, began = datetime.fromisoformat(agent.at), verdict_began(agent)
     began = min(facts.suspect_since or began, began)
     if any(_lost_site(each) == agent.active and each.is_open_after(began) for each in incidents):
@@ -117,14 +117,14 @@ def _of_loss(agent: AgentStatus, facts: SiteFacts, incidents: Sequence[Incident]
     return [_detected(failure, home, ids)] if home else _opened(failure, facts, incidents, ids)
 
 
-def _of_recovery(agent: AgentStatus, incidents: Sequence[Incident], ids: Ids) -> list[Entry]:
+def _of_recovery(agent: SiteAgentStatus, incidents: Sequence[Incident], ids: Ids) -> list[IncidentEntry]:
     """A site that was reported as lost answers again, without a switch."""
     if agent.verdict not in HEALTHY or agent.verdict_s < STABLE_S:
         return []
     at = datetime.fromisoformat(agent.at)
     text, data = f"The database at {agent.active} answers again.", {"recovered": agent.active}
     return [
-        Entry(ids.of("recovered", _events(each)[-1].id), each.id, at, "note", text, AUTOMATIC, data)
+        IncidentEntry(ids.of("recovered", _events(each)[-1].id), each.id, at, "note", text, AUTOMATIC, data)
         for each in incidents
         if _lost_site(each) == agent.active and _events(each)[-1].at < at - timedelta(seconds=STABLE_S)
     ]
@@ -154,7 +154,7 @@ def _failure_of(switch: Switch, facts: SiteFacts) -> _Failure:
     return _Failure(switch.source, min(began or at, at), min(reported or at, at), at, reason)
 
 
-def _opened(failure: _Failure, facts: SiteFacts, incidents: Sequence[Incident], ids: Ids) -> list[Entry]:
+def _opened(failure: _Failure, facts: SiteFacts, incidents: Sequence[Incident], ids: Ids) -> list[IncidentEntry]:
     """The first two entries of a new incident. With both, the failure belongs to it however long ago it began."""
     known = {id_ for incident in incidents for id_ in incident.ids}
     candidates = (ids.of("failure", f"{failure.detected_at:%Y-%m}", number) for number in count())
@@ -162,21 +162,21 @@ def _opened(failure: _Failure, facts: SiteFacts, incidents: Sequence[Incident], 
     title = f"Site {failure.site} has failed"
     data = {"title": title, "scenario": SCENARIO, "began_at": failure.began_at.isoformat()}
     text = f"The database at {failure.site} has stopped answering."
-    opened = Entry(ids.of("opened", incident), incident, failure.reported_at, "opened", text, AUTOMATIC, data)
+    opened = IncidentEntry(ids.of("opened", incident), incident, failure.reported_at, "opened", text, AUTOMATIC, data)
     return [opened, _detected(failure, incident_of(opened), ids)]
 
 
-def _detected(failure: _Failure, home: Incident, ids: Ids) -> Entry:
+def _detected(failure: _Failure, home: Incident, ids: Ids) -> IncidentEntry:
     """Create the timeline entry which records in the incident ``home`` that a site's failure was detected.
 
     The entry follows the earlier events, also if a clock is behind: otherwise the failure would be detected again.
     """
     id_ = ids.of("detected", home.id, len(home.of_kind("detected")))
     at = max([failure.detected_at, *(each.at + timedelta(milliseconds=1) for each in _events(home))])
-    return Entry(id_, home.id, at, "detected", failure.text, AUTOMATIC, {"site": failure.site})
+    return IncidentEntry(id_, home.id, at, "detected", failure.text, AUTOMATIC, {"site": failure.site})
 
 
-def _step(id_: str, home: Incident, switch: Switch, step: Step, protection: Json) -> Entry:
+def _step(id_: str, home: Incident, switch: Switch, step: SwitchStep, protection: Json) -> IncidentEntry:
     if step.kind is StepKind.ORDERED:
         what = "A planned switch" if switch.planned else "The fail-over"
         text = f"{what} from {switch.source} to {switch.target} is ordered" + (f" by {step.by}." if step.by else ".")
@@ -185,10 +185,10 @@ def _step(id_: str, home: Incident, switch: Switch, step: Step, protection: Json
         text += f" {sentence(str(step.facts['why']))}" if step.facts.get("why") else ""
     data = {"step": step.kind.value, "number": switch.number, "planned": switch.planned, "to": switch.target}
     data |= {"accepted_loss": True} if switch.order.facts.get("accepted_loss") else {}
-    return Entry(id_, home.id, time_of(step), "switch", text, AUTOMATIC, {**data, **protection})
+    return IncidentEntry(id_, home.id, time_of(step), "switch", text, AUTOMATIC, {**data, **protection})
 
 
-def _events(incident: Incident) -> list[Entry]:
+def _events(incident: Incident) -> list[IncidentEntry]:
     """The entries at which a site was lost, or a site began to serve."""
     return [
         entry

@@ -16,7 +16,7 @@ STATE_KINDS: Final = frozenset({"resolved", "reopened"})
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class IncidentEntry:
     """One entry of a timeline. The stores and the CRM share its form, so the field names are part of a format."""
 
     id: str
@@ -32,7 +32,7 @@ class Entry:
         return {"at": self.at.isoformat(), **{name: getattr(self, name) for name in names}}
 
     @classmethod
-    def from_record(cls, record: Json) -> Entry:
+    def from_record(cls, record: Json) -> IncidentEntry:
         """Build a timeline entry from its JSON form. Raises KeyError, TypeError or ValueError if it is invalid."""
         at, data = datetime.fromisoformat(record["at"]), dict(record["data"])
         return cls(record["id"], record["incident"], at, record["kind"], record["text"], record["author"], data)
@@ -62,7 +62,7 @@ class Incident:
     state: str
     began_at: datetime
     ids: frozenset[str]
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[IncidentEntry, ...] = ()
     exercise: bool = False
     document: Json | None = None
 
@@ -74,13 +74,13 @@ class Incident:
         """Whether it is open, or was resolved at or after ``moment``."""
         return self.is_open or any(entry.kind == "resolved" and entry.at >= moment for entry in self.entries)
 
-    def of_kind(self, *kinds: str) -> list[Entry]:
+    def of_kind(self, *kinds: str) -> list[IncidentEntry]:
         return [entry for entry in self.entries if entry.kind in kinds]
 
 
-def merged(exported: Sequence[Json], stored: Iterable[Entry]) -> list[Incident]:
+def merged(exported: Sequence[Json], stored: Iterable[IncidentEntry]) -> list[Incident]:
     """All incidents: the open ones first, and then the newest first."""
-    by_incident: dict[str, list[Entry]] = {}
+    by_incident: dict[str, list[IncidentEntry]] = {}
     for entry in stored:
         by_incident.setdefault(entry.incident, []).append(entry)
     incidents = [_exported(each, exported) for each in exported if not each.get("duplicate_of")]
@@ -94,7 +94,7 @@ def merged(exported: Sequence[Json], stored: Iterable[Entry]) -> list[Incident]:
     return sorted(complete, key=lambda each: (each.is_open, each.began_at, each.id), reverse=True)
 
 
-def state_changes(incidents: Iterable[Incident], stored: Iterable[Entry]) -> list[Entry]:
+def state_changes(incidents: Iterable[Incident], stored: Iterable[IncidentEntry]) -> list[IncidentEntry]:
     """The CRM's entries that resolve, reopen or join an incident that was opened in the stores.
 
     The stores need them: otherwise the incident would count as open again when the export no longer has it.
@@ -105,7 +105,7 @@ def state_changes(incidents: Iterable[Incident], stored: Iterable[Entry]) -> lis
     return [entry for entry in changes if entry.id not in known]
 
 
-def expired(exported: Sequence[Json], stored: Iterable[Entry], filed: set[str], now: datetime) -> list[str]:
+def expired(exported: Sequence[Json], stored: Iterable[IncidentEntry], filed: set[str], now: datetime) -> list[str]:
     """The ids of the entries that the stores need not keep: their incident is old, filed, and not open in the CRM."""
     stored = list(stored)
     needed = {each["id"] for each in exported if each["state"] == "open"}
@@ -122,13 +122,13 @@ def _exported(record: Json, exported: Sequence[Json]) -> Incident:
         state=record["state"],
         began_at=datetime.fromisoformat(record["began_at"]),
         ids=frozenset({record["id"], *duplicates}),
-        entries=tuple(map(Entry.from_record, record["entries"])),
+        entries=tuple(map(IncidentEntry.from_record, record["entries"])),
         exercise=bool(record.get("exercise")),
         document=record["document"],
     )
 
 
-def incident_of(entry: Entry) -> Incident:
+def incident_of(entry: IncidentEntry) -> Incident:
     """The incident that an entry opens, without entries. Raises KeyError, TypeError or ValueError if it is invalid."""
     data = entry.data
     began_at = datetime.fromisoformat(data["began_at"])
@@ -136,7 +136,7 @@ def incident_of(entry: Entry) -> Incident:
     return Incident(entry.incident, data["title"], data["scenario"], "open", began_at, ids)
 
 
-def _with(incident: Incident, stored: list[Entry]) -> Incident:
+def _with(incident: Incident, stored: list[IncidentEntry]) -> Incident:
     """Add the entries that the export lacks. They change the state if they are its last change."""
     known = {entry.id for entry in incident.entries}
     entries = [*incident.entries, *(entry for entry in stored if entry.id not in known)]

@@ -9,7 +9,7 @@ from typing import Final
 from threefold.features.plan import incident_timeline, plan_copies
 from threefold.features.plan.crm_source import CrmSource
 from threefold.features.plan.site import PlanSite
-from threefold.features.plan.stored_plan import Reading, Saved
+from threefold.features.plan.stored_plan import ExportReading, Saved
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 
 _REREAD_S: Final = 60.0  # without a commit: findings depend on the date
@@ -75,12 +75,12 @@ class Mirror:
         self._saved = (mark, plan.current.name if plan.current else "")
         return True
 
-    def _is_saved(self, reading: Reading) -> bool:
+    def _is_saved(self, reading: ExportReading) -> bool:
         plan = self._site.plan
         same = plan.current is not None and plan.current.export == reading.export
         return same and not plan_copies.is_new_approval(reading.export["plan"], plan.approved)
 
-    def _is_postponed(self, reading: Reading) -> bool:
+    def _is_postponed(self, reading: ExportReading) -> bool:
         """Counts of messages change every second during an outreach."""
         current = self._site.plan.current
         if current is None or current.export == reading.export:
@@ -88,7 +88,7 @@ class Mirror:
         recent = timedelta() <= self._clock.now() - current.saved_at < _FIGURES_INTERVAL
         return recent and plan_copies.differs_only_in_figures(current.export, reading.export)
 
-    async def _write(self, reading: Reading) -> None:
+    async def _write(self, reading: ExportReading) -> None:
         plan = self._site.plan
         if plan.current is not None and plan_copies.is_outdated(reading.before, plan.current.position):
             raise outdated_error()
@@ -116,7 +116,7 @@ class Mirror:
         if refusals:
             raise refusals[0]
 
-    async def _file(self, batch: list[incident_timeline.Entry]) -> Exception | None:
+    async def _file(self, batch: list[incident_timeline.IncidentEntry]) -> Exception | None:
         """Returns why the CRM has refused an entry. The others are filed nevertheless. Raises Unavailable."""
         try:
             count = await self._crm.file([each.as_record() for each in batch])

@@ -34,7 +34,7 @@ _NEVER: Final = datetime.min.replace(tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class ServerPosition:
     """Where a database server is in its WAL. ``system``: PostgreSQL's system identifier."""
 
     system: int
@@ -47,7 +47,7 @@ class Position:
 class PlanCopy:
     name: str
     saved_at: datetime
-    position: Position
+    position: ServerPosition
     export: Json
 
     @property
@@ -65,7 +65,7 @@ class PlanCopy:
         try:
             record = json.loads(body)
             at = record["position"]
-            position = Position(at["system"], at["timeline"], at["lsn"], at["primary"])
+            position = ServerPosition(at["system"], at["timeline"], at["lsn"], at["primary"])
             return cls(name, datetime.fromisoformat(record["saved_at"]), position, record["export"])
         except (ValueError, KeyError, TypeError):
             raise Damaged(f"the copy {name} is invalid", hint="a later version may have written it") from None
@@ -89,7 +89,7 @@ def surplus(names: Iterable[str], which: str) -> list[str]:
     return [name for name in own if name not in kept]
 
 
-def is_outdated(server: Position, stored: Position) -> bool:
+def is_outdated(server: ServerPosition, stored: ServerPosition) -> bool:
     """Whether a read at ``server`` may lack changes that the stored copy has."""
     if server.system != stored.system:
         return not server.primary

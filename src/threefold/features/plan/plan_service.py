@@ -16,7 +16,7 @@ from typing import Final
 from threefold.features.plan import call_rules
 from threefold.features.plan.call_rules import CallOrder
 from threefold.features.plan.failure_entries import SiteFacts
-from threefold.features.plan.incident_timeline import Entry
+from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.mirror import Mirror
 from threefold.features.plan.plan_overview import Overview
 from threefold.features.plan.site import PlanSite
@@ -77,7 +77,7 @@ class CallMover:
         if self._due(facts) is not None:
             await site.load_calls()  # a person or another process may have switched since the last listing
             due = self._due(facts)
-            if isinstance(due, Entry):
+            if isinstance(due, IncidentEntry):
                 await site.add([due])
             elif due is not None and calls is not None and await self._claim(due.request_id):
                 await site.move_calls(due, calls)
@@ -87,7 +87,7 @@ class CallMover:
                 await site.load_calls()
         await site.record_calls()
 
-    def _due(self, facts: SiteFacts | None) -> CallOrder | Entry | None:
+    def _due(self, facts: SiteFacts | None) -> CallOrder | IncidentEntry | None:
         site, calls, now = self._site, self._site.deps.calls, self._clock.now()
         incidents = site.incidents()
         due = next(call_rules.requested(incidents, site.call_log if calls else None, site.ids, now), None)

@@ -17,7 +17,7 @@ from threefold.features.calls.call_switch import CallSwitch
 from threefold.features.calls.switch_record import CallRecord
 from threefold.features.plan import call_rules, incident_timeline
 from threefold.features.plan.crm_source import CrmSource
-from threefold.features.plan.incident_timeline import Entry, Ids, Incident
+from threefold.features.plan.incident_timeline import Ids, Incident, IncidentEntry
 from threefold.features.plan.plan_overview import Measured, Overview
 from threefold.features.plan.stored_plan import StoredEntries, StoredLink, StoredPlan
 from threefold.kernel.clock import Clock
@@ -172,7 +172,7 @@ class PlanSite:
             self._refreshing.cancel()
             await asyncio.wait({self._refreshing})
 
-    async def add(self, entries: Iterable[Entry]) -> None:
+    async def add(self, entries: Iterable[IncidentEntry]) -> None:
         """Save the entries on two stores, in their order. Raises Unavailable."""
         for entry in entries:
             await self.entries.add(entry)

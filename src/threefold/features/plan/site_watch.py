@@ -8,12 +8,12 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
+from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus, read_agent
 from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.plan import failure_entries
 from threefold.features.plan.failure_entries import SiteFacts
-from threefold.features.plan.incident_timeline import Entry
+from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.site import PlanSite
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.protect.reports.leader_beacon import read_leader
@@ -78,7 +78,7 @@ class SiteWatch:
             if entries[0].kind == "opened":
                 site.deps.report("incident opened", level="warning", title=entries[0].data["title"])
 
-    def _next(self, facts: SiteFacts) -> list[Entry]:
+    def _next(self, facts: SiteFacts) -> list[IncidentEntry]:
         site = self._site
         facts = replace(facts, recorded=frozenset(site.entries.known))
         return failure_entries.next_entries(facts, site.incidents(), site.ids, self._clock.now())
@@ -94,7 +94,7 @@ class SiteWatch:
         self._read_at = self._clock.monotonic()
         return switches
 
-    async def _agent(self, name: str) -> AgentStatus | None:
+    async def _agent(self, name: str) -> SiteAgentStatus | None:
         """The agent's status if it is alive: its beacon has changed, or is recent by this host's clock."""
         agent = await read_agent(self._site.deps.stores, name, self._site.deps.keyring)
         if agent is None:
@@ -104,7 +104,7 @@ class SiteWatch:
         recent = abs((self._clock.now() - datetime.fromisoformat(agent.at)).total_seconds()) < SILENCE_S
         return agent if (changed or recent) and agent.role != "stopped" else None
 
-    def _note_suspicion(self, agent: AgentStatus | None) -> None:
+    def _note_suspicion(self, agent: SiteAgentStatus | None) -> None:
         """An operator's order does not say when the failure began, so that is kept until shortly after the switch."""
         now = self._clock.now()
         if agent is not None and agent.verdict not in {*failure_entries.HEALTHY, "", "unknown", "slow"}:

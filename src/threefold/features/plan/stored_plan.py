@@ -23,8 +23,8 @@ from enum import StrEnum
 from typing import Any, Final
 
 from threefold.features.plan import plan_copies
-from threefold.features.plan.incident_timeline import Entry, incident_of
-from threefold.features.plan.plan_copies import APPROVED, CURRENT, Json, PlanCopy, Position
+from threefold.features.plan.incident_timeline import IncidentEntry, incident_of
+from threefold.features.plan.plan_copies import APPROVED, CURRENT, Json, PlanCopy, ServerPosition
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import ALPHABET, GROUP_CHARACTERS
@@ -45,12 +45,12 @@ _LINK_NAME: Final = re.compile(r"link-(\d{6})")
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ExportReading:
     """An export, with the server's positions before and after it was read."""
 
     export: Json
-    before: Position
-    after: Position
+    before: ServerPosition
+    after: ServerPosition
 
 
 class Saved(StrEnum):
@@ -103,7 +103,7 @@ class StoredPlan:
             raise NotFound(f"copy {name} not found", hint="`threefold plan list` shows the copies")
         return PlanCopy.decode(name, body)
 
-    async def save(self, reading: Reading, *, force: bool = False) -> Saved:
+    async def save(self, reading: ExportReading, *, force: bool = False) -> Saved:
         """Write the export if the stores lack it. ``force``: also if it is older than theirs. Raises Unavailable."""
         with suppress(Damaged):  # a new copy follows the damaged ones
             await self.load(at_least=2)
@@ -119,7 +119,7 @@ class StoredPlan:
             await self._add(CURRENT, reading.export, reading.after)
         return Saved.WRITTEN if approval or changed or force else Saved.UNCHANGED
 
-    async def _add(self, which: str, export: Json, position: Position) -> None:
+    async def _add(self, which: str, export: Json, position: ServerPosition) -> None:
         now = self._clock.now()
         name = plan_copies.next_name(self.names, which, now)
         stored = PlanCopy.decode(name, await self.documents.put(name, PlanCopy(name, now, position, export).encode()))
@@ -176,7 +176,7 @@ class StoredEntries:
     """
 
     def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, report: Report) -> None:
-        self.known: dict[str, Entry] = {}
+        self.known: dict[str, IncidentEntry] = {}
         self._documents = StoredDocuments(stores, keyring, clock, INCIDENTS_KIND)
         self._report = report
         self._damaged: set[str] = set()
@@ -188,7 +188,7 @@ class StoredEntries:
         listed = (name.removeprefix(_PREFIX) for name in names if name.startswith(_PREFIX))
         await asyncio.gather(*(self._read(id_) for id_ in listed if id_ not in self.known))
 
-    async def add(self, entry: Entry) -> Entry:
+    async def add(self, entry: IncidentEntry) -> IncidentEntry:
         """Save an entry on two stores. Returns the one that its id already has, if any. Raises Unavailable.
 
         If the id has only damaged copies, the entry replaces them in memory, so that the entries after it are saved.
@@ -237,9 +237,9 @@ class StoredEntries:
             self._report("cannot read an entry of a timeline", level="warning", reason=error.message, hint=error.hint)
 
 
-def _decode(body: bytes) -> Entry:
+def _decode(body: bytes) -> IncidentEntry:
     try:
-        entry = Entry.from_record(json.loads(body))
+        entry = IncidentEntry.from_record(json.loads(body))
         if entry.kind == "opened":
             incident_of(entry)
     except (KeyError, TypeError, ValueError):

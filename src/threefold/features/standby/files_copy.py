@@ -58,7 +58,7 @@ _COMPLETE_ATTEMPTS: Final = 3  # a file also fails if its stores do not answer i
 _CTIME_LAG_NS: Final = 2 * 10**9  # the times of a file system are coarser than the clock
 
 
-class CopyState(StrEnum):
+class FilesCopyState(StrEnum):
     """The state of a standby's copy of a set of files, as the agent's beacon reports it."""
 
     COPYING = "copying"
@@ -99,16 +99,16 @@ class FilesCopy:
         self._error: ThreefoldError | None = None
         # If files did not fit on the disk, this has the error and the free space at that time.
         self._full: tuple[Unavailable, int] | None = None
-        self.state = CopyState.COPYING
+        self.state = FilesCopyState.COPYING
         self.problems: list[str] = []
         self.notes: list[str] = []
 
     @property
     def fault(self) -> ThreefoldError | None:
         """Return an error that says why a switch would have to wait for this copy, or None if it would not."""
-        if self.state is CopyState.BLOCKED and self._error is not None:
+        if self.state is FilesCopyState.BLOCKED and self._error is not None:
             return Unavailable(f"files {self._stores.name}: {self._error.message}", hint=self._error.hint)
-        if self.state is CopyState.COPYING:
+        if self.state is FilesCopyState.COPYING:
             return Unavailable(f"files {self._stores.name}: they are being restored from the stores")
         return None
 
@@ -163,7 +163,7 @@ class FilesCopy:
         self._error = error
         recent = self._updated_at is not None and self._clock.monotonic() - self._updated_at < _STALE_S
         if not (recent and isinstance(error, Unavailable)):
-            self.state = CopyState.BLOCKED
+            self.state = FilesCopyState.BLOCKED
 
     async def update(self) -> None:
         """Bring the copy up to date once, by writing the files that have changed in the stores.
@@ -209,7 +209,7 @@ class FilesCopy:
         """Mark the copy as up to date, and list in ``problems`` the files that it or the stores lack all the same."""
         incomplete = catalogue.incomplete(moment)
         pending = unstored_lines(each for each in catalogue.unstored(moment) if each.pending)
-        self.state = CopyState.CURRENT
+        self.state = FilesCopyState.CURRENT
         self.problems = [incomplete, *pending[:_NAMED], *self._failed] if incomplete else self._failed
 
     async def _read(self) -> tuple[Catalogue | None, Collection[bytes] | None]:
@@ -224,7 +224,7 @@ class FilesCopy:
         try:
             self._catalogue = await self._opened.enter_async_context(open_catalogue(self._stores))
         except NotFound:
-            self.state, self.problems = CopyState.NOT_STORED, ["no files agent has stored them yet"]
+            self.state, self.problems = FilesCopyState.NOT_STORED, ["no files agent has stored them yet"]
         return self._catalogue, None
 
     async def _refresh(self, catalogue: Catalogue) -> Collection[bytes] | None:
@@ -271,8 +271,8 @@ class FilesCopy:
         Only the files that differ are fetched. Returns the result of that restore.
         """
         root, trusted = self._root, self._synced_ns()
-        if self.state is not CopyState.CURRENT and self._error is None:
-            self.state = CopyState.COPYING
+        if self.state is not FilesCopyState.CURRENT and self._error is None:
+            self.state = FilesCopyState.COPYING
         self._unsynced, self._links = True, self._links_at(catalogue, moment)
         entries = entries_below(os.fsencode(root), b"", self._place.excluded, self._links)
         chosen = (each.version for each in catalogue.select(moment))
@@ -463,7 +463,7 @@ class FilesCopy:
         Raises BadInput or Unavailable.
         """
         await self.close()
-        self.state, self._updated_at = CopyState.COPYING, None
+        self.state, self._updated_at = FilesCopyState.COPYING, None
         if os.path.lexists(self._marker):  # noqa: ASYNC240 - one lookup; raises no PermissionError
             with disk_errors(self._marker):
                 self._marker.unlink()

@@ -64,7 +64,7 @@ _RETRY_INTERVAL_S: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class FeedResult:
+class FedLog:
     """The result of feeding a standby: it has the log up to ``end``, and ``written`` bytes of that are new."""
 
     end: Lsn
@@ -375,7 +375,7 @@ class LogFeeder:
         self._fed_at = 0.0
         self._last_record_end: Lsn | None = None  # the end of the log's last complete record at the last `feed`
 
-    async def feed(self) -> FeedResult:
+    async def feed(self) -> FedLog:
         """Copy the WAL that streaming did not deliver from the log into pg_wal; then follow the primary again.
 
         Does nothing while the standby streams. Raises ForeignCopy, Damaged, Unavailable, and NotFound where the log no
@@ -383,20 +383,20 @@ class LogFeeder:
         """
         position = await self._runner.ensure_replaying()
         if position.streaming:
-            return FeedResult(position.replayed, 0)
+            return FedLog(position.replayed, 0)
         log = await self._deps.log()
         state = (self._runner.server.pid, position.replayed, log.extent.part, log.extent.timeline, log.extent.end)
         if state == self._fed:
             await self._require_replayed(log, position.replayed)
             # Nothing has changed since the last feed. Repeating it would only delay a switch that is ordered meanwhile.
-            return FeedResult(log.extent.end, 0)
+            return FedLog(log.extent.end, 0)
         await self._runner.stop_receiving()
         try:
             written = await self.write_wal(log, log.extent.end)
         finally:
             await self._runner.follow_again()
         self._fed, self._fed_at, self._last_record_end = state, self._deps.clock.monotonic(), None
-        return FeedResult(log.extent.end, written)
+        return FedLog(log.extent.end, written)
 
     async def _require_replayed(self, log: OpenLog, replayed: Lsn) -> None:
         """Raise NotReplaying if PostgreSQL has not replayed the WAL that the last `feed` wrote, after enough time.

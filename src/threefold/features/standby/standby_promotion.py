@@ -35,7 +35,7 @@ from threefold.storage.quorum.recovery_reader import Extent
 _TIMELINE_LOOKUP_TIMEOUT_S: Final = 60.0
 
 
-class Promotion:
+class StandbyPromotion:
     """Makes a standby the primary in a switch: `complete` replays the rest of the log, and `promote` opens it."""
 
     def __init__(self, runner: StandbyRunner, deps: CopyDeps, feeder: LogFeeder, settings: SettingsFollower) -> None:

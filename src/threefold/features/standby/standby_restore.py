@@ -51,7 +51,7 @@ from threefold.storage.vault.server_record import ServerRecord
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedStandby:
     """Says how `Standby.prepare` has obtained the standby: ``how`` is ``kept``, ``restored`` or ``rebuilt``.
 
     ``bytes_needed`` and ``bytes_fetched`` count the snapshot's files. ``why`` is the reason why a former primary was
@@ -92,7 +92,7 @@ class CopyDeps:
         return await self.open_log(self.stores, self.keyring, self.clock, self.progress.note)
 
 
-async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
+async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> PreparedStandby:
     """Restore the newest snapshot into ``into``, as a standby that follows no primary yet.
 
     No server may run on the folder. ``rebuild`` replaces the database that it has. Raises Refused for another system's
@@ -168,7 +168,7 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         marker.snapshot_timeline = snapshot.timeline
         marker.adapted = False
         preparation.finish(deps.clock.now())
-    return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
+    return PreparedStandby("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
 
 
 async def _check_guarded_commits(deps: CopyDeps, into: Path, search: PointSearch, log: OpenLog) -> None:

@@ -24,8 +24,8 @@ from threefold.features.standby.differences import keeping_notes, own_settings
 from threefold.features.standby.log_feeder import LogFeeder, PgWal
 from threefold.features.standby.settings_follower import NewerSettings, SettingsFollower
 from threefold.features.standby.standby_folder import editing_standby
-from threefold.features.standby.standby_promotion import Promotion
-from threefold.features.standby.standby_restore import CopyDeps, Prepared, make_copy, newest_record
+from threefold.features.standby.standby_promotion import StandbyPromotion
+from threefold.features.standby.standby_restore import CopyDeps, PreparedStandby, make_copy, newest_record
 from threefold.features.standby.standby_rules import (
     FolderAction,
     FolderState,
@@ -97,14 +97,14 @@ class Standby:
         self.data_dir = self.runner.data_dir
         self.settings = SettingsFollower(self.runner, deps)
         self.feeder = LogFeeder(self.runner, deps)
-        self.promotion = Promotion(self.runner, deps, self.feeder, self.settings)
+        self.promotion = StandbyPromotion(self.runner, deps, self.feeder, self.settings)
 
     @property
     def server(self) -> Server:
         """Return the `Server` object for the standby's folder. Raises NotFound before there is a data folder."""
         return self.runner.server
 
-    async def prepare(self, *, rebuild: bool = False) -> Prepared:
+    async def prepare(self, *, rebuild: bool = False) -> PreparedStandby:
         """Make sure that the folder has a standby: keep the existing one, restore it from the stores, or rebuild it.
 
         ``rebuild`` allows this site's former primary to be replaced; only the chunks that differ are fetched. Raises
@@ -116,7 +116,7 @@ class Standby:
                 if found.marker.adapted is False:
                     await self.settings.adapt()
                 await self.settings.machine.assess(self.runner)
-                return Prepared("kept")
+                return PreparedStandby("kept")
             case FolderAction.RESTORE:
                 replace = False
             case FolderAction.REBUILD:
@@ -130,7 +130,7 @@ class Standby:
         await self.settings.adapt()
         return made
 
-    async def demote(self) -> Prepared:
+    async def demote(self) -> PreparedStandby:
         """Make this site's former primary, which was shut down cleanly, a standby.
 
         It is used without changes if the log has all of its WAL. Otherwise it is rebuilt, and changes that only it had
@@ -150,7 +150,7 @@ class Standby:
         if why:
             self._deps.progress.note(f"the former primary is rebuilt from the stores: {why}")
             made = await self.prepare(rebuild=True)
-            return Prepared(made.how, made.snapshot, made.bytes_needed, made.bytes_fetched, why)
+            return PreparedStandby(made.how, made.snapshot, made.bytes_needed, made.bytes_fetched, why)
         record = None if (self.data_dir / "postgresql.conf").exists() else await newest_record(self._deps)
         with disk_errors(self.data_dir):
             with editing_standby(self.data_dir) as marker:
@@ -168,7 +168,7 @@ class Standby:
             write_durably(self.data_dir / "standby.signal", "")
         self.runner.forget_replay()
         await self.settings.adapt()
-        return Prepared("kept")
+        return PreparedStandby("kept")
 
     async def tidy(self, newer: NewerSettings) -> None:
         """Adopt the primary's newer settings, and remove the links of dropped tablespaces; this may restart the server.

@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from threefold.features.undo.records_results import Author
-from threefold.features.undo.tables import Catalog, Table
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import DatabaseCatalog, UserTable
+from threefold.features.undo.undo_session import UndoSession
 
 
 class ApplicationRules:
@@ -19,20 +19,20 @@ class ApplicationRules:
     deletion_mark = ""  # the column whose update deletes a row
     records_writes = False  # the application's history and time stamps show a write that is made with SQL
 
-    def add_references(self, catalog: Catalog, *, owned_only: bool = False) -> None:
+    def add_references(self, catalog: DatabaseCatalog, *, owned_only: bool = False) -> None:
         """Add to ``catalog`` the application's references between tables that have no foreign key.
 
         With ``owned_only``, add only those by which a row belongs to another.
         """
 
-    def check_transaction(self, tables: Collection[Table]) -> None:
+    def check_transaction(self, tables: Collection[UserTable]) -> None:
         """Raise Refused if a transaction that changed these tables must not be taken back."""
 
-    def writes(self, table: Table) -> bool:
+    def writes(self, table: UserTable) -> bool:
         """Tell whether an undo or a restore may ever set this table's rows back."""
         return True
 
-    def shows(self, table: Table) -> bool:
+    def shows(self, table: UserTable) -> bool:
         """Tell whether this table's values may be shown to the user."""
         return True
 
@@ -43,12 +43,12 @@ class ApplicationRules:
         """
         return None
 
-    def insert_values(self, table: Table, values: Mapping[str, str]) -> dict[str, str]:
+    def insert_values(self, table: UserTable, values: Mapping[str, str]) -> dict[str, str]:
         """Return SQL expressions for the columns that must not get their old value when a row is inserted again."""
         return {}
 
-    async def begin(self, session: Session, action: str, author: Author) -> None:
+    async def begin(self, session: UndoSession, action: str, author: Author) -> None:
         """Prepare the writing transaction for the application, before any row is locked or written."""
 
-    async def finish(self, session: Session, action: str, author: Author, rows: int) -> None:
+    async def finish(self, session: UndoSession, action: str, author: Author, rows: int) -> None:
         """Let the application record the write in the same transaction. It is called only if rows were written."""

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from threefold.features.undo.tables import Catalog, Column, ForeignKey, Heap, Table, Trigger, Unique
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import DatabaseCatalog, ForeignKey, Heap, Trigger, Unique, UserColumn, UserTable
+from threefold.features.undo.undo_session import UndoSession
 
 
 def _root(relation: str) -> str:
@@ -90,13 +90,13 @@ _CONSTRAINT_COLUMNS: Final = """
                     UNION SELECT oid FROM pg_class WHERE relname = $2)"""
 
 
-async def read_catalog(session: Session, *, like: Table | None = None) -> Catalog:
+async def read_catalog(session: UndoSession, *, like: UserTable | None = None) -> DatabaseCatalog:
     """Read the description of the application's tables in the session's database: columns, keys and triggers.
 
     With ``like``, only the tables with its OID or its name are read, and only their files and columns.
     """
     tables = {
-        oid: Table(oid, schema, relation, partitioned, logged, frozenset(privileges), secured)
+        oid: UserTable(oid, schema, relation, partitioned, logged, frozenset(privileges), secured)
         for oid, schema, relation, partitioned, logged, privileges, secured in await session.rows(
             _TABLES, like and like.oid, like and like.relation
         )
@@ -105,22 +105,22 @@ async def read_catalog(session: Session, *, like: Table | None = None) -> Catalo
         tables[oid].pages += pages
         tables[oid].heaps.append(Heap(*heap))
     for oid, *column in await session.rows(_COLUMNS, list(tables)):
-        tables[oid].columns[column[1]] = Column(*column)
+        tables[oid].columns[column[1]] = UserColumn(*column)
     if session.left_out:
         await _mark_not_fetched(session, tables)
     if like is None:
         await _add_uniques(session, tables)
         await _add_foreign_keys(session, tables)
         await _add_triggers(session, tables)
-    return Catalog(list(tables.values()))
+    return DatabaseCatalog(list(tables.values()))
 
 
-async def files_of(session: Session, heaps: Iterable[Heap]) -> dict[int, list[int]]:
+async def files_of(session: UndoSession, heaps: Iterable[Heap]) -> dict[int, list[int]]:
     """Return for each heap's OID the numbers of the files that a query may open: its own, its TOAST, their indexes."""
     return dict(await session.rows(_FILES, [heap.oid for heap in heaps]))
 
 
-async def _mark_not_fetched(session: Session, tables: dict[int, Table]) -> None:
+async def _mark_not_fetched(session: UndoSession, tables: dict[int, UserTable]) -> None:
     """Mark the heaps whose files the past copy lacks, so that building a query on one raises NotFetched.
 
     Each such heap names all lacking files of its table. So a question that needs one more partition gets them all,
@@ -134,7 +134,7 @@ async def _mark_not_fetched(session: Session, tables: dict[int, Table]) -> None:
         ]
 
 
-async def _add_uniques(session: Session, tables: dict[int, Table]) -> None:
+async def _add_uniques(session: UndoSession, tables: dict[int, UserTable]) -> None:
     """Read the unique indexes into ``tables``, with the best key for finding a row first.
 
     Indexes whose columns are all NOT NULL come first, and among them the primary key.
@@ -145,14 +145,14 @@ async def _add_uniques(session: Session, tables: dict[int, Table]) -> None:
         tables[oid].uniques.append(Unique(name, tuple(columns), deferrable))
 
 
-async def _add_foreign_keys(session: Session, tables: dict[int, Table]) -> None:
+async def _add_foreign_keys(session: UndoSession, tables: dict[int, UserTable]) -> None:
     """Read the foreign keys between ``tables``, and attach each to its child and to its parent."""
     for name, child, parent, own, referenced, *more in await session.rows(_FOREIGN_KEYS):
         if child in tables and parent in tables:
             ForeignKey(name, tables[child], tables[parent], dict(zip(own, referenced, strict=True)), *more).attach()
 
 
-async def _add_triggers(session: Session, tables: dict[int, Table]) -> None:
+async def _add_triggers(session: UndoSession, tables: dict[int, UserTable]) -> None:
     """Read into ``tables`` the enabled triggers and rules that fire on INSERT, UPDATE or DELETE."""
     for oid, bits, source, arguments in await session.rows(_TRIGGERS):
         events = "".join(kind for kind, bit in _EVENT_BITS.items() if bits & bit)
@@ -160,6 +160,6 @@ async def _add_triggers(session: Session, tables: dict[int, Table]) -> None:
             tables[oid].triggers.append(Trigger(events, source, tuple(arguments.decode(errors="replace").split("\0"))))
 
 
-async def constraint_columns(session: Session, table: Table, constraint: str) -> frozenset[str]:
+async def constraint_columns(session: UndoSession, table: UserTable, constraint: str) -> frozenset[str]:
     """Return the columns of ``table`` that the constraint or the index with this name uses."""
     return frozenset(await session.column(_CONSTRAINT_COLUMNS, table.oid, constraint))

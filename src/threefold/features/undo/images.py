@@ -13,8 +13,8 @@ from typing import Final
 
 from threefold.features.undo.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.features.undo.row_pairs import RowPairs, address, parse_tid, split_address, tid_text
-from threefold.features.undo.tables import ForeignKey, Heap, Table
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import ForeignKey, Heap, UserTable
+from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import Progress
 
@@ -34,7 +34,7 @@ class TableImages:
     foreign key, to find a row without a key or with a changed one, or to see what triggers do.
     """
 
-    def __init__(self, table: Table, live: Table | None, folder: Path | None) -> None:
+    def __init__(self, table: UserTable, live: UserTable | None, folder: Path | None) -> None:
         """Start an empty temporary file in ``folder`` for the images of ``table``, as the past copy describes it.
 
         ``live`` is the same table now, or None if it was dropped. If either lacks a key without NULLs, rows are
@@ -127,12 +127,12 @@ def _digest(row: bytes) -> bytes:
     return blake2b(row, digest_size=8).digest()
 
 
-def _has_strict_key(table: Table) -> bool:
+def _has_strict_key(table: UserTable) -> bool:
     """Tell whether the table has a key whose columns are all NOT NULL, so that it identifies every row."""
     return bool(table.key) and all(table.columns[name].not_null for name in table.key)
 
 
-def _linked(table: Table) -> set[int]:
+def _linked(table: UserTable) -> set[int]:
     """Return the numbers of the table's columns that take part in a unique index or a foreign key."""
     names = [name for unique in table.uniques for name in unique.columns]
     names += [name for key in table.references for name in key.columns]
@@ -141,7 +141,7 @@ def _linked(table: Table) -> set[int]:
 
 
 async def read_pairs(
-    images: TableImages, table: Table, pairs: RowPairs, sides: Sequence[Session], progress: Progress
+    images: TableImages, table: UserTable, pairs: RowPairs, sides: Sequence[UndoSession], progress: Progress
 ) -> None:
     """Read the BEFORE and AFTER values of a table's changed rows from the past copy, and add them to ``images``.
 
@@ -166,7 +166,7 @@ async def read_pairs(
 
 
 async def _rows_at(
-    session: Session, table: Table, heap: Heap | None, tids: Sequence[int]
+    session: UndoSession, table: UserTable, heap: Heap | None, tids: Sequence[int]
 ) -> AsyncIterator[bytes | None]:
     """Yield the values of the row at each of the ``tids`` of a heap, in their order, in COPY's text format.
 
@@ -195,7 +195,7 @@ def references_one_of(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
 
 
 async def read_heap(
-    session: Session, table: Table, heap: Heap, where: str = "true"
+    session: UndoSession, table: UserTable, heap: Heap, where: str = "true"
 ) -> AsyncIterator[tuple[int, bytes]]:
     """Yield the address and the values, in COPY's text format, of each row of ``heap`` that matches ``where``."""
     async for line in session.copy_out(f"SELECT t.ctid, {table.texts()} FROM ONLY {heap.sql} t WHERE {where}"):

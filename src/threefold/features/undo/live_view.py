@@ -13,11 +13,11 @@ from threefold.features.undo.catalog_reader import files_of
 from threefold.features.undo.log.file_names import changed_rows
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
-from threefold.features.undo.past.past_copy import Login
-from threefold.features.undo.past.provider import Past, Stored
+from threefold.features.undo.past.past_copy import PastLogin
+from threefold.features.undo.past.provider import Past, StoredPast
 from threefold.features.undo.records_results import LoggedChange, TableCounts
-from threefold.features.undo.tables import Catalog, Heap, Table
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import DatabaseCatalog, Heap, UserTable
+from threefold.features.undo.undo_session import UndoSession
 from threefold.features.undo.undo_words import summary_of_counts
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.output.progress import Progress
@@ -39,12 +39,12 @@ _FILES_EXIST: Final = "SELECT $1::oid[] <@ ARRAY(SELECT pg_relation_filenode(oid
 class LiveView:
     """A session with the live database, and its description."""
 
-    session: Session
-    login: Login
-    catalog: Catalog
+    session: UndoSession
+    login: PastLogin
+    catalog: DatabaseCatalog
     rules: ApplicationRules
 
-    def table(self, typed: str) -> Table:
+    def table(self, typed: str) -> UserTable:
         """Return the live table that a user has named, if its rows can be set back.
 
         Raises BadInput if there is no such table, and Refused if it is unlogged or internal to the application.
@@ -56,7 +56,7 @@ class LiveView:
             raise Refused(f"{table.name} is an internal table of the application", hint="name a table with records")
         return table
 
-    async def files_of_tables(self, tables: Iterable[Table]) -> frozenset[int]:
+    async def files_of_tables(self, tables: Iterable[UserTable]) -> frozenset[int]:
         """Return the numbers of the files that the past copy probably needs to read these tables."""
         return await self._files(heap for table in tables for heap in table.heaps)
 
@@ -75,10 +75,10 @@ class LiveView:
         return frozenset(chain(*(await files_of(self.session, heaps)).values()))
 
 
-async def read_login(session: Session) -> Login:
+async def read_login(session: UndoSession) -> PastLogin:
     """Ask the live server how to log in to the past copy of this session's database: its name, roles and settings."""
     ((name, oid, roles, zone, intervals),) = await session.rows(_LOGIN)
-    return Login(name, oid, roles, {"TimeZone": zone, "IntervalStyle": intervals})
+    return PastLogin(name, oid, roles, {"TimeZone": zone, "IntervalStyle": intervals})
 
 
 async def only_other_database(view: LiveView) -> str | None:
@@ -95,12 +95,12 @@ async def only_other_database(view: LiveView) -> str | None:
     return next(iter(names), None)
 
 
-async def next_xid(session: Session) -> int:
+async def next_xid(session: UndoSession) -> int:
     """Return the xmax of the server's current snapshot: an id of 64 bits above those of all ended transactions."""
     return int(await session.value("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))
 
 
-async def check_same_server(session: Session, stored: Stored) -> None:
+async def check_same_server(session: UndoSession, stored: StoredPast) -> None:
     """Raise Refused unless the log in the stores has the system identifier of this session's server."""
     identifier = await session.value("SELECT system_identifier FROM pg_control_system()")
     if identifier % 2**64 != stored.log.extent.system_identifier:
@@ -108,8 +108,8 @@ async def check_same_server(session: Session, stored: Stored) -> None:
 
 
 async def find_transaction(
-    past: Past, live: Session, number: int, progress: Progress
-) -> tuple[Stored, LoggedTransaction]:
+    past: Past, live: UndoSession, number: int, progress: Progress
+) -> tuple[StoredPast, LoggedTransaction]:
     """Find the committed transaction ``number`` in the log, and return the opened stores and the transaction.
 
     The log is read up to four times, because an asynchronous commit reaches the stores a moment later. Raises NotFound
@@ -135,7 +135,7 @@ async def find_transaction(
     )
 
 
-async def database_of(live: Session, logged: LoggedTransaction) -> str | None:
+async def database_of(live: UndoSession, logged: LoggedTransaction) -> str | None:
     """Return the name of the database that the transaction changed, or None. Raises NotFound if it was dropped."""
     oids = chain((row.database for row in logged.rows), (lock.database for lock in logged.locks))
     oid = next(filter(None, oids), None)
@@ -145,12 +145,12 @@ async def database_of(live: Session, logged: LoggedTransaction) -> str | None:
     return name
 
 
-def changed_kinds(logged: LoggedTransaction, view: LiveView) -> dict[Table, set[str]]:
+def changed_kinds(logged: LoggedTransaction, view: LiveView) -> dict[UserTable, set[str]]:
     """Return for each table whether the transaction has inserted, updated or deleted rows in it.
 
     Only the log and the live catalog are used, so that the request can be checked before the past copy is restored.
     """
-    kinds: dict[Table, set[str]] = defaultdict(set)
+    kinds: dict[UserTable, set[str]] = defaultdict(set)
     seen = {
         (row.file, UPDATED if row.moved or (row.old and row.new) else DELETED if row.old else INSERTED)
         for row in logged.rows
@@ -168,7 +168,7 @@ async def logged_change(number: int, logged: LoggedTransaction, view: LiveView) 
     Returns None if there is nothing to count, or if the counts would be incomplete, because the live catalog does not
     name files that were replaced or dropped.
     """
-    seen: dict[Table, Counter[str]] = defaultdict(Counter)
+    seen: dict[UserTable, Counter[str]] = defaultdict(Counter)
     files: set[int] = set()
     for row in logged.rows:
         files.add(row.file)

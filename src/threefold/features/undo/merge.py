@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
-from threefold.features.undo.records_results import Outcome
+from threefold.features.undo.records_results import RowOutcome
 
 # What the transaction did to a row. Untouched rows are needed to count equal rows in a table without a key.
 UPDATED: Final = "u"
@@ -33,10 +33,10 @@ NO_COLUMNS: Final[Columns] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
-class Obstacle:
+class RowObstacle:
     """The reason why a row cannot be written. ``columns`` are those that cause it, or empty if they are unknown."""
 
-    outcome: Outcome
+    outcome: RowOutcome
     reason: str
     columns: Columns = NO_COLUMNS
 
@@ -49,8 +49,8 @@ class TablePlan:
     to_insert: set[int] = field(default_factory=set)
     to_remove: set[int] = field(default_factory=set)
     written: dict[int, Columns] = field(default_factory=dict)
-    obstacles: dict[int, Obstacle] = field(default_factory=dict)
-    outcomes: dict[Outcome, set[int]] = field(default_factory=lambda: defaultdict(set))
+    obstacles: dict[int, RowObstacle] = field(default_factory=dict)
+    outcomes: dict[RowOutcome, set[int]] = field(default_factory=lambda: defaultdict(set))
 
     @property
     def remaining(self) -> int:
@@ -67,7 +67,7 @@ class TablePlan:
         """
         for row in rows:
             if row not in states:
-                self.outcomes[Outcome.DELETED_SINCE].add(row)
+                self.outcomes[RowOutcome.DELETED_SINCE].add(row)
                 continue
             columns, outcome = merge_columns(names, states[row], left.get(row, NO_COLUMNS))
             if columns:
@@ -77,7 +77,7 @@ class TablePlan:
 
     def add_deleted(self, rows: set[int], back: set[int]) -> None:
         """Plan to insert the deleted ``rows`` again, except those in ``back``, which exist with their old values."""
-        self.outcomes[Outcome.ALREADY_BACK] |= rows & back
+        self.outcomes[RowOutcome.ALREADY_BACK] |= rows & back
         self.to_insert = rows - back
 
     def add_created(self, rows: Iterable[int], unchanged: Mapping[int, bool]) -> None:
@@ -89,7 +89,7 @@ class TablePlan:
             if unchanged.get(row):
                 self.to_remove.add(row)
             else:
-                self.outcomes[Outcome.KEPT_NEWER if row in unchanged else Outcome.ALREADY_BACK].add(row)
+                self.outcomes[RowOutcome.KEPT_NEWER if row in unchanged else RowOutcome.ALREADY_BACK].add(row)
 
     def mark_updated(self, rows: Iterable[int], columns: Columns) -> None:
         """Record that these ``columns`` of the ``rows`` were set back, and take them out of the pending updates."""
@@ -102,7 +102,7 @@ class TablePlan:
         if rest := self.to_update.pop(row, NO_COLUMNS) - columns:
             self.to_update[row] = rest
 
-    def mark(self, rows: Sequence[int], outcome: Outcome) -> None:
+    def mark(self, rows: Sequence[int], outcome: RowOutcome) -> None:
         """Record that ``rows`` need no further insert or removal, and report them with this ``outcome``."""
         self.outcomes[outcome].update(rows)
         self.to_insert.difference_update(rows)
@@ -111,14 +111,14 @@ class TablePlan:
     def close(self) -> None:
         """Complete the outcomes: written rows count as set back, and each remaining row gets that of its obstacle."""
         self.to_update = dict(self.to_update.items())  # a dict keeps the memory of removed keys
-        self.outcomes[Outcome.UPDATED_BACK] = set(self.written)
+        self.outcomes[RowOutcome.UPDATED_BACK] = set(self.written)
         self.obstacles = {row: self.obstacles[row] for row in (*self.to_update, *self.to_insert, *self.to_remove)}
         for row, obstacle in self.obstacles.items():
             self.outcomes[obstacle.outcome].add(row)
 
 
 @lru_cache(maxsize=4096)  # rows with the same states share one set
-def merge_columns(names: tuple[str, ...], states: str, left: Columns) -> tuple[Columns, Outcome | None]:
+def merge_columns(names: tuple[str, ...], states: str, left: Columns) -> tuple[Columns, RowOutcome | None]:
     """Apply the rule to one updated row: return the columns to set back, and any further outcome to report.
 
     ``states`` has one letter for each of the columns ``names``. The columns in ``left`` are left to triggers and
@@ -127,9 +127,9 @@ def merge_columns(names: tuple[str, ...], states: str, left: Columns) -> tuple[C
     """
     columns = with_state(names, states, AS_AFTER) - left
     if with_state(names, states, NEWER) - left:
-        return columns, Outcome.KEPT_NEWER
+        return columns, RowOutcome.KEPT_NEWER
     if not columns and with_state(names, states, AS_BEFORE) - left:
-        return columns, Outcome.ALREADY_BACK
+        return columns, RowOutcome.ALREADY_BACK
     return columns, None
 
 

@@ -47,7 +47,7 @@ class RestoreRequest:
     restore_files: bool = False
 
 
-class Outcome(StrEnum):
+class RowOutcome(StrEnum):
     """What happens to a row. A row of which only some columns return has several outcomes."""
 
     UPDATED_BACK = "updated_back"
@@ -63,20 +63,26 @@ class Outcome(StrEnum):
     ALREADY_BACK = "already_back"
 
 
-WRITES: Final = (Outcome.UPDATED_BACK, Outcome.INSERTED_BACK, Outcome.REMOVED)
-SKIPS: Final = (Outcome.DELETED_SINCE, Outcome.KEY_TAKEN, Outcome.PARENT_GONE, Outcome.REJECTED, Outcome.ERASED)
+WRITES: Final = (RowOutcome.UPDATED_BACK, RowOutcome.INSERTED_BACK, RowOutcome.REMOVED)
+SKIPS: Final = (
+    RowOutcome.DELETED_SINCE,
+    RowOutcome.KEY_TAKEN,
+    RowOutcome.PARENT_GONE,
+    RowOutcome.REJECTED,
+    RowOutcome.ERASED,
+)
 LABELS: Final = {
-    Outcome.UPDATED_BACK: "set back",
-    Outcome.INSERTED_BACK: "inserted again",
-    Outcome.REMOVED: "removed",
-    Outcome.KEPT_NEWER: "with newer work, which is kept",
-    Outcome.DELETED_SINCE: "skipped: deleted since",
-    Outcome.KEY_TAKEN: "skipped: key or unique value taken",
-    Outcome.PARENT_GONE: "skipped: parent row gone",
-    Outcome.REJECTED: "skipped: rejected by the database",
-    Outcome.ERASED: "skipped: erased on request",
-    Outcome.CREATED_KEPT: "created by the transaction, kept",
-    Outcome.ALREADY_BACK: "already as before",
+    RowOutcome.UPDATED_BACK: "set back",
+    RowOutcome.INSERTED_BACK: "inserted again",
+    RowOutcome.REMOVED: "removed",
+    RowOutcome.KEPT_NEWER: "with newer work, which is kept",
+    RowOutcome.DELETED_SINCE: "skipped: deleted since",
+    RowOutcome.KEY_TAKEN: "skipped: key or unique value taken",
+    RowOutcome.PARENT_GONE: "skipped: parent row gone",
+    RowOutcome.REJECTED: "skipped: rejected by the database",
+    RowOutcome.ERASED: "skipped: erased on request",
+    RowOutcome.CREATED_KEPT: "created by the transaction, kept",
+    RowOutcome.ALREADY_BACK: "already as before",
 }
 
 
@@ -99,7 +105,7 @@ class ExampleRow:
     """
 
     key: str
-    outcome: Outcome
+    outcome: RowOutcome
     reason: str  # why it is skipped or kept; may be empty
     values: tuple[ValueChange, ...]
     existed: bool = True
@@ -110,7 +116,7 @@ class ExampleRow:
 
 @dataclass(frozen=True, slots=True)
 class TableReport:
-    """What a write does in one table: the number of rows with each `Outcome`, and some rows of each."""
+    """What a write does in one table: the number of rows with each `RowOutcome`, and some rows of each."""
 
     table: str
     updated_back: int = 0
@@ -127,9 +133,9 @@ class TableReport:
     left_to_triggers: tuple[str, ...] = ()  # columns
     examples: tuple[ExampleRow, ...] = ()
 
-    def counts(self) -> dict[Outcome, int]:
+    def counts(self) -> dict[RowOutcome, int]:
         """Return the number of rows for each outcome that occurs in this table."""
-        return {outcome: number for outcome in Outcome if (number := getattr(self, outcome))}
+        return {outcome: number for outcome in RowOutcome if (number := getattr(self, outcome))}
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +148,7 @@ class LeftOutRow:
 
 
 @dataclass(frozen=True, slots=True)
-class LeftOut:
+class LeftOutRows:
     """The rows of one table that are not chosen, and stay as the transaction left them."""
 
     table: str
@@ -207,7 +213,7 @@ class WriteReport:
     new_transaction: int | None  # of the write, which can be taken back in turn; None: nothing was written
     tables: tuple[TableReport, ...]
     notes: tuple[str, ...] = ()
-    left_out: tuple[LeftOut, ...] = ()
+    left_out: tuple[LeftOutRows, ...] = ()
     files: tuple[FilesReport, ...] = ()
     summary: str = ""
 

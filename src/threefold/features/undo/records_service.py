@@ -19,7 +19,7 @@ from threefold.features.undo.log.change_list import list_changes
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import DELETED, INSERTED
 from threefold.features.undo.past.past_copy import PastCopy
-from threefold.features.undo.past.provider import Past, Stored
+from threefold.features.undo.past.provider import Past, StoredPast
 from threefold.features.undo.past.row_history import MAX_VERSIONS, HistoryReader
 from threefold.features.undo.past.search import search, search_words
 from threefold.features.undo.past.transaction_images import RecordImages, TransactionImages
@@ -34,13 +34,13 @@ from threefold.features.undo.records_results import (
     UndoRequest,
     WriteReport,
 )
-from threefold.features.undo.tables import Catalog, Table, reachable, slow_search_notes
+from threefold.features.undo.tables import DatabaseCatalog, UserTable, reachable, slow_search_notes
 from threefold.features.undo.typed_keys import check_keys
-from threefold.features.undo.undo_session import LiveDatabase, NeedsLogin, RoleLogin, Session
+from threefold.features.undo.undo_session import LiveDatabase, NeedsLogin, RoleLogin, UndoSession
 from threefold.features.undo.write.gone_files import GoneFiles
 from threefold.features.undo.write.rights import check_rights
 from threefold.features.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
-from threefold.features.undo.write.write_preparation import Scope
+from threefold.features.undo.write.write_preparation import WriteScope
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
@@ -64,7 +64,7 @@ class RecordsService:
         self,
         past: Past,
         find_live: Callable[[str | None, RoleLogin | None], Awaitable[LiveDatabase]],
-        find_rules: Callable[[Session], Awaitable[ApplicationRules]],
+        find_rules: Callable[[UndoSession], Awaitable[ApplicationRules]],
         audit: AuditTrail,
         timeouts: Timeouts,
         find_sets: Callable[[], Awaitable[Sequence[ReferencedSet]]],
@@ -134,11 +134,11 @@ class RecordsService:
                     view.rules.add_references(catalog, owned_only=True)
                     return await search(past, searched(catalog), words, view.rules, limit + 1, progress)
 
-            def searched(catalog: Catalog) -> list[Table]:
+            def searched(catalog: DatabaseCatalog) -> list[UserTable]:
                 """Return the tables of ``catalog`` to search: the named one or all, if they may be shown."""
                 return list(filter(view.rules.shows, [catalog.named(table)] if table else catalog))
 
-            expected: list[Table] = []
+            expected: list[UserTable] = []
             with suppress(BadInput):  # the table may exist only in the past
                 expected = searched(view.catalog)
             rows, notes = await self._ask(read, view, await self._past.open(progress), at, expected, progress)
@@ -194,7 +194,9 @@ class RecordsService:
                     error.change = await live_view.logged_change(request.transaction, logged, view)
                     raise
                 images = await self._images(view, stored, logged, progress)
-                scope = Scope(list(images.tables.values()), view.catalog, table, request.keys, request.remove_created)
+                scope = WriteScope(
+                    list(images.tables.values()), view.catalog, table, request.keys, request.remove_created
+                )
                 action = undo_action(request.transaction)
                 action += f" for {_records(table, request.keys)}" if table else ""
                 order = WriteOrder(
@@ -216,7 +218,7 @@ class RecordsService:
             read = partial(_read_records, view, table, request.keys, progress)
             stored, expected = await self._past.open(progress), filter(view.rules.writes, _with_descendants(table))
             with closing(await self._ask(read, view, stored, request.to, expected, progress)) as images:
-                scope = Scope(list(images.tables.values()), view.catalog, restore=True)
+                scope = WriteScope(list(images.tables.values()), view.catalog, restore=True)
                 action = f"restore of {_records(table, request.keys)} to {iso(request.to)}"
                 notes = slow_search_notes(images.searched)
                 order = WriteOrder(scope, action, author, request.apply, None, request.to, notes)
@@ -264,9 +266,9 @@ class RecordsService:
         self,
         question: Callable[[PastCopy], Awaitable[T]],
         view: LiveView,
-        stored: Stored,
+        stored: StoredPast,
         moment: datetime,
-        tables: Iterable[Table],
+        tables: Iterable[UserTable],
         progress: Progress,
     ) -> T:
         """Run ``question`` on a past copy that has the state of ``moment``, and return its result.
@@ -285,7 +287,7 @@ class RecordsService:
 
     async def _locate(
         self, live: LiveDatabase, number: int, progress: Progress
-    ) -> tuple[Stored, LoggedTransaction, str | None]:
+    ) -> tuple[StoredPast, LoggedTransaction, str | None]:
         """Find transaction ``number`` in the log, and return the opened stores, the transaction and its database.
 
         Raises BadInput if the user has named another database than the one that the transaction changed.
@@ -301,7 +303,7 @@ class RecordsService:
         return stored, logged, database
 
     async def _images(
-        self, view: LiveView, stored: Stored, logged: LoggedTransaction, progress: Progress
+        self, view: LiveView, stored: StoredPast, logged: LoggedTransaction, progress: Progress
     ) -> TransactionImages:
         """Return the BEFORE and AFTER values of the transaction's rows, read from the past copy.
 
@@ -369,7 +371,7 @@ async def _admitted(live: LiveDatabase) -> LiveDatabase:
 
 
 async def _read_records(
-    view: LiveView, table: Table, keys: Sequence[str], progress: Progress, copy: PastCopy
+    view: LiveView, table: UserTable, keys: Sequence[str], progress: Progress, copy: PastCopy
 ) -> RecordImages:
     """Read the records with these ``keys``, and the rows that referenced them, from the past copy for a restore.
 
@@ -388,7 +390,7 @@ async def _read_records(
     return images
 
 
-def _before_first_snapshot(stored: Stored, position: int) -> bool:
+def _before_first_snapshot(stored: StoredPast, position: int) -> bool:
     """Tell whether a commit at ``position`` precedes the oldest usable snapshot, so that it cannot be undone."""
     try:
         stored.plan(position)
@@ -397,7 +399,7 @@ def _before_first_snapshot(stored: Stored, position: int) -> bool:
     return False
 
 
-async def _check_undo(view: LiveView, logged: LoggedTransaction, request: UndoRequest) -> Table | None:
+async def _check_undo(view: LiveView, logged: LoggedTransaction, request: UndoRequest) -> UserTable | None:
     """Check an undo's request and the role's privileges, before the past copy is restored.
 
     Returns the table to which the undo is limited, or None if it takes back the whole transaction.
@@ -419,7 +421,7 @@ async def _check_undo(view: LiveView, logged: LoggedTransaction, request: UndoRe
     return table
 
 
-async def _check_restore(view: LiveView, request: RestoreRequest) -> Table:
+async def _check_restore(view: LiveView, request: RestoreRequest) -> UserTable:
     """Check a restore's keys and the role's privileges before the past copy is restored, and return its table."""
     table = view.table(request.table)
     if not request.keys:
@@ -432,12 +434,12 @@ async def _check_restore(view: LiveView, request: RestoreRequest) -> Table:
     return table
 
 
-def _with_descendants(table: Table) -> frozenset[Table]:
+def _with_descendants(table: UserTable) -> frozenset[UserTable]:
     """Return ``table`` and all tables that reference it, directly or through other tables."""
     return reachable(table, lambda each: (key.child for key in each.referrers))
 
 
-def _records(table: Table, keys: tuple[str, ...]) -> str:
+def _records(table: UserTable, keys: tuple[str, ...]) -> str:
     """Name the chosen records for the audit: the table and up to three keys, as in "public.orders 1 2 3 and 4 more"."""
     more = f" and {len(keys) - 3} more" if len(keys) > 3 else ""
     return " ".join([table.name, *keys[:3]]) + more

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Column:
+class UserColumn:
     """One column of a table, with the SQL that turns its values into text and back.
 
     ``type`` is the qualified base type without a length, so that a value that is too long fails and is not cut.
@@ -81,7 +81,7 @@ class Column:
             return "::oid[]" if self.category == "A" else "::oid"
         return ""
 
-    def has_text_of(self, other: Column) -> bool:
+    def has_text_of(self, other: UserColumn) -> bool:
         """Tell whether a value has the same text in this column and in ``other``, so that the two can be compared."""
         types = {self.type, other.type}
         same_type = len(types) == 1 or self.type_oid == other.type_oid
@@ -152,7 +152,7 @@ class Heap:
 
 
 @dataclass(eq=False, slots=True)
-class Table:
+class UserTable:
     """One table of the application, live or in the past copy, with its columns, heaps, keys and triggers."""
 
     oid: int
@@ -163,7 +163,7 @@ class Table:
     privileges: frozenset[str]  # of the session's role, with USAGE for the schema
     row_security: bool  # policies apply to the session's role
     pages: int = 0  # PostgreSQL's estimate
-    columns: dict[str, Column] = field(default_factory=dict)
+    columns: dict[str, UserColumn] = field(default_factory=dict)
     heaps: list[Heap] = field(default_factory=list)
     uniques: list[Unique] = field(default_factory=list)  # the best key first
     triggers: list[Trigger] = field(default_factory=list)
@@ -215,8 +215,8 @@ class ForeignKey:
     """
 
     name: str
-    child: Table
-    parent: Table
+    child: UserTable
+    parent: UserTable
     columns: dict[str, str]  # of the child → of the parent
     on_update: str = "a"  # pg_constraint.confupdtype
     enforced: bool = False
@@ -245,16 +245,16 @@ def slow_search_notes(keys: Iterable[ForeignKey]) -> list[str]:
     return [f"whole tables are read, because foreign keys have no index: {names}{more}"] if slow else []
 
 
-class Catalog:
+class DatabaseCatalog:
     """The application's tables in one database."""
 
-    def __init__(self, tables: Sequence[Table]) -> None:
+    def __init__(self, tables: Sequence[UserTable]) -> None:
         """Index ``tables`` by OID, by name and by the number of each relation file."""
         self.by_oid = {table.oid: table for table in tables}
         self.by_name = {table.name: table for table in tables}
         self.by_file = {heap.file: (table, heap) for table in tables for heap in table.heaps}
 
-    def __iter__(self) -> Iterator[Table]:
+    def __iter__(self) -> Iterator[UserTable]:
         """Iterate over the application's tables."""
         return iter(self.by_oid.values())
 
@@ -262,11 +262,11 @@ class Catalog:
         """Return a value that changes with the tables' columns, keys and triggers, to detect a change of schema."""
         return [(t.oid, t.columns, t.uniques, t.triggers, [key.name for key in t.references]) for t in self]
 
-    def named(self, typed: str) -> Table:
+    def named(self, typed: str) -> UserTable:
         """Return the table that a user has named. Raises BadInput if there is none, or several."""
         return self.by_name[choose_table(typed, self.by_name)]
 
-    def counterpart(self, other: Table) -> Table | None:
+    def counterpart(self, other: UserTable) -> UserTable | None:
         """Find in this catalog the table that ``other`` describes at another time, or return None.
 
         It is found by its OID if it was renamed, and by its name if it was dropped and created again.
@@ -274,7 +274,7 @@ class Catalog:
         return self.by_oid.get(other.oid) or self.by_name.get(other.name)
 
 
-def same_columns(past: Table, live: Table) -> dict[str, Column]:
+def same_columns(past: UserTable, live: UserTable) -> dict[str, UserColumn]:
     """Match the columns of a table then and now, and return the past column for the name of each live one.
 
     A renamed column is found by its number. In a table that was created again, columns are matched by name. Columns

@@ -7,19 +7,19 @@ from collections.abc import Sequence
 import psycopg
 
 from threefold.features.undo.names import parse_key
-from threefold.features.undo.tables import Table
-from threefold.features.undo.undo_session import Session, error_text
+from threefold.features.undo.tables import UserTable
+from threefold.features.undo.undo_session import UndoSession, error_text
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.sql_text import literal
 
 
-def key_values(table: Table, typed: str) -> str:
+def key_values(table: UserTable, typed: str) -> str:
     """Turn a key that a user has typed into an SQL list of values with the key columns' types. Raises BadInput."""
     values = zip(table.key, parse_key(typed, table.name, table.key), strict=True)
     return ", ".join(f"{literal(value)}::{table.columns[name].type}" for name, value in values)
 
 
-def has_key(table: Table, typed: str, names: Sequence[str] = ()) -> str:
+def has_key(table: UserTable, typed: str, names: Sequence[str] = ()) -> str:
     """Return the SQL condition that row ``t`` has the key that a user has typed.
 
     ``names`` are the key's columns, if they are not those of the table's key. Raises BadInput.
@@ -29,7 +29,7 @@ def has_key(table: Table, typed: str, names: Sequence[str] = ()) -> str:
     return " AND ".join(column.equals(f"{literal(value)}::{column.type}") for column, value in values)
 
 
-async def check_keys(session: Session, table: Table, keys: Sequence[str]) -> None:
+async def check_keys(session: UndoSession, table: UserTable, keys: Sequence[str]) -> None:
     """Let the server check that each typed key fits the types of the table's key, and raise BadInput if not."""
     for typed in keys:
         try:

@@ -106,11 +106,11 @@ class AccessDenied(NeedsLogin, Unavailable, kind="Unavailable"):
     """The server has denied a query, or the connection to a database."""
 
 
-class LoginRejected(NeedsLogin, BadInput, kind="BadInput"):
+class RoleLoginRejected(NeedsLogin, BadInput, kind="BadInput"):
     """The server has rejected the role or its password."""
 
 
-class PasswordRequired(LoginRejected, kind="BadInput"):
+class PasswordRequired(RoleLoginRejected, kind="BadInput"):
     """The server asks for a password, and there is none."""
 
 
@@ -136,7 +136,7 @@ class _LenientText(Loader):
         return bytes(data).decode(errors="replace")
 
 
-class Session:
+class UndoSession:
     """One connection in autocommit mode. Parameters are $1, $2, so that names may contain a percent sign."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Any]) -> None:
@@ -145,7 +145,7 @@ class Session:
         self.left_out: frozenset[int] = frozenset()  # the numbers of the files that a past copy has not fetched
 
     @classmethod
-    async def connect(cls, conninfo: str, **more: Any) -> Session:
+    async def connect(cls, conninfo: str, **more: Any) -> UndoSession:
         """Open a session whose settings give every value a text from which the same value can be read again.
 
         ``more`` holds further connection keywords. Raises psycopg.Error.
@@ -231,7 +231,7 @@ class LiveDatabase:
     database: str | None = None
 
     @asynccontextmanager
-    async def session(self, database: str | None = None) -> AsyncIterator[Session]:
+    async def session(self, database: str | None = None) -> AsyncIterator[UndoSession]:
         """Connect to this database, or to another one of its server. Raises BadInput, Unavailable, NeedsLogin."""
         server = await primary_dsn(self.conninfo)
         try:
@@ -250,7 +250,7 @@ class LiveDatabase:
             await session.close()
 
     @asynccontextmanager
-    async def server_session(self) -> AsyncIterator[Session]:
+    async def server_session(self) -> AsyncIterator[UndoSession]:
         """Connect like `session`, but to ``postgres`` if the default database was renamed or dropped."""
         async with AsyncExitStack() as stack:
             try:
@@ -261,24 +261,24 @@ class LiveDatabase:
                 session = await stack.enter_async_context(self.session(maintenance.DATABASE))
             yield session
 
-    async def _connect(self, server: str, database: str | None) -> Session:
+    async def _connect(self, server: str, database: str | None) -> UndoSession:
         """Connect to the chosen ``server``, with the supplied login, if any, in place of the role of the settings."""
         if self.login is None:
-            return await Session.connect(server, **({"dbname": database} if database else {}))
+            return await UndoSession.connect(server, **({"dbname": database} if database else {}))
         address = {name: str(value) for name, value in conninfo_to_dict(server).items() if name not in _OWN_LOGIN}
         address["dbname"] = database or database_name(server)
-        return await Session.connect(make_conninfo(**address), **self.login.parameters())
+        return await UndoSession.connect(make_conninfo(**address), **self.login.parameters())
 
 
 def _connection_error(error: psycopg.Error, login: RoleLogin | None) -> ThreefoldError:
     """Explain a failed connection as an error with a hint. It is a `NeedsLogin` if another login can help."""
     cause, text = server_errors.of_connection(error), server_errors.one_line(str(error))
-    hint, kind = _connection_hint(cause.message), LoginRejected if isinstance(cause, BadInput) else AccessDenied
+    hint, kind = _connection_hint(cause.message), RoleLoginRejected if isinstance(cause, BadInput) else AccessDenied
     if login and "no password supplied" in text:
         return PasswordRequired(f"role {login.role} needs a password", role=login.role, hint=_PASSWORD_HINT)
     if login and "password authentication failed" in text:
         message = f"wrong password for role {login.role}, or the role does not exist"
-        return LoginRejected(message, role=login.role, hint=f"check --role; {_PASSWORD_HINT}")
+        return RoleLoginRejected(message, role=login.role, hint=f"check --role; {_PASSWORD_HINT}")
     if _NOT_ADMITTED.search(text) and "password authentication failed" not in text:
         return kind(cause.message, remedy=hint)
     # A server with another language is recognised by its request for a password.

@@ -14,7 +14,7 @@ from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.live_database import audit_trail, live_database
 from threefold.features.undo.past.provider import Past
 from threefold.features.undo.records_service import RecordsService
-from threefold.features.undo.undo_session import RoleLogin, Session
+from threefold.features.undo.undo_session import RoleLogin, UndoSession
 from threefold.features.undo.write.transaction import Timeouts
 from threefold.kernel.errors import Refused
 from threefold.kernel.installation import CRM_INSTALL_HINT
@@ -49,7 +49,7 @@ async def open_records(
         await past.release()
 
 
-async def _rules_for(parts: Components, session: Session) -> ApplicationRules:
+async def _rules_for(parts: Components, session: UndoSession) -> ApplicationRules:
     """Return the rules for the database of ``session``: those of the included CRM, or the general ones.
 
     Raises Refused for the CRM's database if the CRM is not installed: without its rules, an undo could show or bring

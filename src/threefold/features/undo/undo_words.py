@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from threefold.features.undo.records_results import RestoreRequest, TableCounts, TableReport, UndoRequest
-from threefold.features.undo.tables import Catalog, Table, reachable
+from threefold.features.undo.tables import DatabaseCatalog, UserTable, reachable
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 
@@ -18,13 +18,13 @@ _NAMED_TABLES: Final = 3
 _PLURAL_NOUN: Final = re.compile(r"[A-Za-z_]+[^\Wsui_]s")  # "customers" and "order_items", but not "status"
 
 
-def summary_of_write(tables: Iterable[TableReport], catalog: Catalog) -> str:
+def summary_of_write(tables: Iterable[TableReport], catalog: DatabaseCatalog) -> str:
     """Say in a few words which rows an undo or a restore writes. Returns "" if it writes none."""
     counts = [TableCounts(each.table, each.removed, each.updated_back, each.inserted_back) for each in tables]
     return summary_of_counts(counts, catalog)
 
 
-def summary_of_counts(counts: Sequence[TableCounts], catalog: Catalog) -> str:
+def summary_of_counts(counts: Sequence[TableCounts], catalog: DatabaseCatalog) -> str:
     """Say in a few words which rows changed: name up to three main tables, and add up the other rows.
 
     The largest table comes first, as in "5 customers, 40 related rows". Rows are related if their table references one
@@ -34,12 +34,12 @@ def summary_of_counts(counts: Sequence[TableCounts], catalog: Catalog) -> str:
     rows = {catalog.by_name[each.table]: n for each in counts if (n := each.inserted + each.updated + each.deleted)}
     parents = {catalog.by_name[each.table] for each in counts if each.inserted or each.deleted}
 
-    def children(table: Table) -> list[Table]:
+    def children(table: UserTable) -> list[UserTable]:
         """Return the changed tables that reference ``table``, if rows were deleted or inserted in ``table``."""
         return [key.child for key in table.referrers if key.child in rows] if table in parents else []
 
-    main: list[Table] = []
-    covered: set[Table] = set()
+    main: list[UserTable] = []
+    covered: set[UserTable] = set()
     families = {table: reachable(table, children) for table in rows}
     for table in sorted(rows, key=lambda each: (-len(families[each]), rows[each], each.name)):  # ancestors first
         if table not in covered:
@@ -54,7 +54,7 @@ def summary_of_counts(counts: Sequence[TableCounts], catalog: Catalog) -> str:
     return ", ".join(parts)
 
 
-def _rows_of(table: Table, number: int, named: Sequence[Table]) -> str:
+def _rows_of(table: UserTable, number: int, named: Sequence[UserTable]) -> str:
     """Put a number of rows of one table into words, such as "5 customers" or "1 row of status".
 
     The table's name is the noun where it is an English plural. The schema is added if another of the ``named`` tables

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from math import inf
 from typing import Final
 
-from threefold.features.drill.reports.drill_schedule import History
+from threefold.features.drill.reports.drill_schedule import DrillHistory
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.majority import QUORUM
@@ -51,7 +51,7 @@ class Drills:
     ``recovered`` is the Unix time at which `threefold recover --start` last succeeded.
     """
 
-    history: History
+    history: DrillHistory
     recovered: float
 
     @property

@@ -9,7 +9,7 @@ from datetime import datetime
 from math import inf
 from typing import Final
 
-from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
+from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus, read_agent
 from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
@@ -33,7 +33,7 @@ SELECT count(*) AS files, extract(epoch FROM now() - greatest(
 """  # noqa: E501 - a query reads best in whole lines
 
 
-def of_standbys(agents: Mapping[str, AgentStatus], now: datetime, *, active: str, warm: str) -> Iterator[Finding]:
+def of_standbys(agents: Mapping[str, SiteAgentStatus], now: datetime, *, active: str, warm: str) -> Iterator[Finding]:
     """A finding for each site whose agent has ever run. A missing agent is a fault only at the site ``warm``."""
     for site, agent in agents.items():
         fault, age_s = f"standby/{site}", (now - datetime.fromisoformat(agent.at)).total_seconds()
@@ -106,7 +106,7 @@ class SiteFaults:
         self._warm = warm
         self._interval_s = min(interval_s, _MAX_INTERVAL_S)
         self._conninfo = conninfo
-        self._read: dict[str, AgentStatus | None] = {}
+        self._read: dict[str, SiteAgentStatus | None] = {}
         self._read_at = -inf
 
     async def run(

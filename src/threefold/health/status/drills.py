@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime
 
-from threefold.features.drill.reports.drill_schedule import DrillSchedule, Due, History
+from threefold.features.drill.reports.drill_schedule import DrillHistory, DrillSchedule, Due
 from threefold.health.facts.fact_table import Drills
 from threefold.health.monitor.faults import of_drills, uses_drills
 from threefold.kernel.output.finding import Finding
@@ -15,7 +15,7 @@ from threefold.kernel.output.finding import Finding
 class DrillStatus:
     """A system that has neither run nor scheduled a drill has no ``faults``."""
 
-    history: History
+    history: DrillHistory
     due: Due
     faults: tuple[Finding, ...]
 

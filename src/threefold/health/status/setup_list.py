@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.features.drill.reports.drill_schedule import History, day_of
+from threefold.features.drill.reports.drill_schedule import DrillHistory, day_of
 from threefold.features.failover.agent_beacon import SILENCE_S
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.checks.site_stores import site_finding, stores_at_site
@@ -125,7 +125,7 @@ def decide(
     config: Path,
     host: SetupHost,
     receivers: Sequence[str],
-    drills: History | None,
+    drills: DrillHistory | None,
     *,
     silent: Sequence[str] = (),
     survival: Survival | None = None,
@@ -250,7 +250,7 @@ def _attack(survival: Survival, option: str) -> SetupItem:
     return SetupItem("attack", "The copies survive an attacker", survival.survives, text, command, ATTACK_PAGE)
 
 
-def _drill(drills: History | None, option: str) -> SetupItem:
+def _drill(drills: DrillHistory | None, option: str) -> SetupItem:
     done: bool | None = False
     if drills is None:
         done, text = None, "The reports of the drills could not be read from the stores."

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
-from threefold.features.failover.agent_beacon import AgentStatus, read_agent
+from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
 from threefold.features.failover.switching.switch_steps import Active, Switches
 from threefold.health.monitor.site_faults import of_standbys
 from threefold.health.status.outside_watch import sentinel_hosts
@@ -52,7 +52,7 @@ def _is_concluded(switches: Switches) -> bool:
     return not switches.newest or switches.newest.concluded
 
 
-async def _read_agents(parts: Components, names: list[str]) -> dict[str, AgentStatus]:
+async def _read_agents(parts: Components, names: list[str]) -> dict[str, SiteAgentStatus]:
     found = await asyncio.gather(*(read_agent(parts.stores, name, parts.keyring) for name in names))
     return {name: agent for name, agent in zip(names, found, strict=True) if agent is not None}
 

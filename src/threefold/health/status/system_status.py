@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from threefold.features.failover.agent_beacon import SILENCE_S, AgentStatus
+from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus
 from threefold.features.failover.switching.switch_steps import Active, Switches
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line, whole_backlog
@@ -39,7 +39,7 @@ class Sites:
 
     active: Active | None
     switches: Switches
-    agents: Mapping[str, AgentStatus]
+    agents: Mapping[str, SiteAgentStatus]
     ages: Mapping[str, float]  # seconds since each agent's beacon, by the clocks of two machines
     trouble: str
     former: tuple[str, str] | None = None  # site and data directory of a former primary on this machine

@@ -9,22 +9,24 @@ from itertools import pairwise
 
 import pytest
 
-from threefold.features.drill.reports.drill_schedule import DrillSchedule, History
-from threefold.features.drill.reports.report_summary import Link, Summary
+from threefold.features.drill.reports.drill_schedule import DrillHistory, DrillSchedule
+from threefold.features.drill.reports.report_summary import ChainLink, ReportSummary
 
 START, DAY = datetime(2030, 1, 1, 2, tzinfo=UTC), timedelta(days=1)
 TWICE_A_YEAR = DrillSchedule(182 * DAY)
 
 
-def _summary(at: datetime, outcome: str) -> Summary:
-    return Summary(f"0001-{at:%Y%m%dT%H%M%SZ}", "", (), "", outcome, at.isoformat(), "", "", "", None, None, 0, "")
+def _summary(at: datetime, outcome: str) -> ReportSummary:
+    return ReportSummary(
+        f"0001-{at:%Y%m%dT%H%M%SZ}", "", (), "", outcome, at.isoformat(), "", "", "", None, None, 0, ""
+    )
 
 
 def _days_with_a_drill(schedule: DrillSchedule, days: int, outcomes: tuple[str, ...] = ()) -> list[int]:
     """``outcomes``: of the first drills; the later ones pass."""
     reports, found, jitter = [], [], random.Random(18)
     for day in range(days):
-        now, history = START + day * DAY + timedelta(seconds=jitter.randrange(120)), History.of(reports)
+        now, history = START + day * DAY + timedelta(seconds=jitter.randrange(120)), DrillHistory.of(reports)
         if not outcomes and history.passed_at:
             assert (now - history.passed_at).total_seconds() < schedule.max_age_s(history.passed_at, now)
         if schedule.due(history, now).run:
@@ -45,7 +47,7 @@ def test_a_failed_drill_is_repeated_with_growing_pauses() -> None:
 
 def test_a_stopped_drill_is_repeated_the_next_day_only_if_one_is_due() -> None:
     assert _days_with_a_drill(TWICE_A_YEAR, 10, ("stopped", "stopped")) == [0, 1, 2]
-    history = History.of([_summary(START, "passed"), _summary(START + DAY, "stopped")])
+    history = DrillHistory.of([_summary(START, "passed"), _summary(START + DAY, "stopped")])
     assert (history.failed, TWICE_A_YEAR.due(history, START + 9 * DAY).run) == (None, False)
 
 
@@ -62,7 +64,9 @@ def test_the_alert_follows_the_schedule_unless_max_drill_age_is_set(max_age: tim
 
 def test_a_report_from_a_clock_that_was_ahead_causes_one_drill_and_then_counts_no_more() -> None:
     wrong = _summary(START + 365 * DAY, "passed")
-    assert TWICE_A_YEAR.due(History.of([wrong]), START).run
-    right = replace(_summary(START, "passed"), name=f"0002-{START:%Y%m%dT%H%M%SZ}", previous=(Link(wrong.name, ""),))
-    due = TWICE_A_YEAR.due(History.of([wrong, right]), START + DAY)
+    assert TWICE_A_YEAR.due(DrillHistory.of([wrong]), START).run
+    right = replace(
+        _summary(START, "passed"), name=f"0002-{START:%Y%m%dT%H%M%SZ}", previous=(ChainLink(wrong.name, ""),)
+    )
+    due = TWICE_A_YEAR.due(DrillHistory.of([wrong, right]), START + DAY)
     assert (due.run, due.next_due) == (False, START + 182 * DAY)

@@ -19,7 +19,7 @@ from tests.support.service.command import Done, threefold, write_secret
 from tests.support.sites.drill_reports import MASTER, Machine, drill_result
 from threefold.features.drill.reports.archive import read_report, write_report
 from threefold.features.drill.reports.contents import write_files
-from threefold.features.drill.reports.signed_files import FILE_NAMES, Signer, examine, public_keys_in
+from threefold.features.drill.reports.signed_files import FILE_NAMES, ReportSigner, examine, public_keys_in
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring
 
@@ -161,7 +161,7 @@ def test_reordered_reports_are_found(auditor: Auditor) -> None:
 
 @pytest.mark.parametrize(("master", "system"), [(OTHER_MASTER, "crm"), (MASTER, "shop")], ids=["key", "system"])
 def test_a_report_of_another_key_or_system_is_foreign(auditor: Auditor, master: bytes, system: str) -> None:
-    summary, files = write_files(drill_result(), 4, [], Signer(Keyring(master), system), stores_reached=True)
+    summary, files = write_files(drill_result(), 4, [], ReportSigner(Keyring(master), system), stores_reached=True)
     write_report(auditor.folder / summary.name, files)
     assert auditor.problems() == [("0004", "foreign")]
 
@@ -169,7 +169,9 @@ def test_a_report_of_another_key_or_system_is_foreign(auditor: Auditor, master: 
 def test_a_report_that_was_signed_again_breaks_the_chain(auditor: Auditor) -> None:
     result = replace(drill_result(), id=auditor.reports[0].name[5:])
     shutil.rmtree(auditor.reports[0])
-    write_report(auditor.reports[0], write_files(result, 1, [], Signer(Keyring(MASTER), "crm"), stores_reached=True)[1])
+    write_report(
+        auditor.reports[0], write_files(result, 1, [], ReportSigner(Keyring(MASTER), "crm"), stores_reached=True)[1]
+    )
     assert auditor.problems() == [("0001", "changed")]
 
 
@@ -204,7 +206,7 @@ async def test_an_auditor_follows_a_change_of_the_master_key(stores, tmp_path: P
     assert machine.drill("public-key", "--output", auditor.key).code == 0
     assert (auditor.verify().code, auditor.verify().stderr) == (0, "")
     earlier = [examine(read_report(auditor.reports[2]), public_keys_in(auditor.key.read_text())).summary]
-    summary, files = write_files(drill_result(), 4, earlier, Signer(Keyring(MASTER), "crm"), stores_reached=True)
+    summary, files = write_files(drill_result(), 4, earlier, ReportSigner(Keyring(MASTER), "crm"), stores_reached=True)
     write_report(auditor.folder / summary.name, files)
     assert auditor.problems() == [("0004", "foreign")]
 

@@ -11,7 +11,7 @@ from unittest.mock import patch
 from tests.system.simulation.leader import Leader
 from tests.system.simulation.protocol_faults.patching import patched
 from tests.system.simulation.switching import Agent
-from threefold.features.failover.switching.switch_steps import Step, StepKind
+from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep
 from threefold.kernel.errors import Fenced
 from threefold.storage.quorum import leader_change, read_procedure
 from threefold.storage.quorum.requests import Pause
@@ -68,7 +68,7 @@ def promotes_an_abandoned_switch() -> Any:
             after = yield from propose(self, switch, kind, **facts)
             if kind is not StepKind.PROMOTING or not after.abandoned:
                 return after
-            return replace(after, steps=(*after.steps[:-1], Step(kind, self.name, "", 0.0, facts)))
+            return replace(after, steps=(*after.steps[:-1], SwitchStep(kind, self.name, "", 0.0, facts)))
 
         return ignore_abandoned
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from threefold.features.console.console_visit import Visit
-from threefold.features.console.jobs.job_record import Job
+from threefold.features.console.jobs.job_record import ConsoleJob
 from threefold.kernel.errors import ThreefoldError
 
 Fields = Mapping[str, str]
@@ -42,7 +42,7 @@ class Preview:
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class ConsoleAction:
     """An operation that the console offers: it is previewed, and then runs as a job.
 
     ``prepare`` changes nothing. It receives the form's fields; ``job`` is the id that the job will have.
@@ -57,11 +57,11 @@ class Action:
     name: str
     page: str
     prepare: Callable[[Visit, Fields], Awaitable[Preview]]
-    clean_up: Callable[[Job], None] | None = None
+    clean_up: Callable[[ConsoleJob], None] | None = None
     runs_to_end: bool = False
     group: str = ""
     frees_group: str = ""
 
-    def blocks_group(self, job: Job) -> bool:
+    def blocks_group(self, job: ConsoleJob) -> bool:
         """Decide whether a running job of this action still keeps other jobs of its group from starting."""
         return all(step.get("step") != self.frees_group for step in job.output().steps)

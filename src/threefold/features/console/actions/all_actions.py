@@ -13,9 +13,9 @@ from threefold.features.console.actions import (
     scrub_actions,
     switch_actions,
 )
-from threefold.features.console.actions.action import Action
+from threefold.features.console.actions.action import ConsoleAction
 
-_ALL: Final[list[Action]] = [
+_ALL: Final[list[ConsoleAction]] = [
     # each module's ACTIONS
     *recover_actions.ACTIONS,
     *recover_application.ACTIONS,

@@ -6,12 +6,12 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.console_visit import Visit
-from threefold.features.console.jobs.job_record import Job
+from threefold.features.console.jobs.job_record import ConsoleJob
 from threefold.features.cost.price_table import prices_of
-from threefold.features.drill.drill_result import Check
-from threefold.features.drill.drill_runner import Drill
+from threefold.features.drill.drill_result import DrillCheck
+from threefold.features.drill.drill_runner import DrillRunner
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
 from threefold.features.drill.result_words import needs
 from threefold.features.drill.workspace import Workspace, already_running
@@ -29,7 +29,7 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
     is_default = plan.name == DEFAULT_PLAN
     async with visit.system.parts() as parts:
         setup, system = await asyncio.to_thread(drill_setup, parts, plan, prices_of(settings)), system_id(parts)
-        drill = Drill(setup, NoProgress(), lambda _: None)
+        drill = DrillRunner(setup, NoProgress(), lambda _: None)
         result, refusal = await asyncio.gather(drill.estimate(), drill.refusal())
     estimate, folder = result.estimate, setup.workspace.path.parent
     assert estimate is not None  # noqa: S101 - `estimate` raises otherwise
@@ -49,12 +49,12 @@ async def _prepare(visit: Visit, fields: Fields) -> Preview:
     )
 
 
-def _clean_up(job: Job) -> None:
+def _clean_up(job: ConsoleJob) -> None:
     """Remove the copy of a command that was killed. Its record stays: the next drill writes the report from it."""
     workspace = Workspace(Path(job.facts["work_dir"]), job.facts["system"])
     if not workspace.path.exists():
         return
-    checks: tuple[Check, ...] = ()
+    checks: tuple[DrillCheck, ...] = ()
     with suppress(Refused):  # another drill has the folder, and has cleaned it
         workspace.claim()
         checks = workspace.clean(keep_record=True)
@@ -63,4 +63,4 @@ def _clean_up(job: Job) -> None:
         raise Refused(left.detail)
 
 
-ACTIONS = [Action("drill", "/drills", _prepare, clean_up=_clean_up)]
+ACTIONS = [ConsoleAction("drill", "/drills", _prepare, clean_up=_clean_up)]

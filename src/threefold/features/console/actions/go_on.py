@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.console_visit import Visit
 from threefold.features.console.next_action import GO_ON
 from threefold.health.alerts.alerts_wiring import receivers_of
@@ -76,4 +76,4 @@ def _warnings(settings: Settings, status: ProtectionStatus | None) -> Iterator[s
         yield "no alert will say that work is unprotected, or that the protection is back: `[alerts]` has no receiver"
 
 
-ACTIONS = [Action("go-on", "", _prepare, runs_to_end=True)]
+ACTIONS = [ConsoleAction("go-on", "", _prepare, runs_to_end=True)]

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.console_visit import Visit
-from threefold.features.console.jobs.job_record import Job
+from threefold.features.console.jobs.job_record import ConsoleJob
 from threefold.features.console.planned_recovery import (
     HistoryField,
     plan_recovery,
@@ -15,7 +15,7 @@ from threefold.features.console.planned_recovery import (
     refusal_facts,
     target_text,
 )
-from threefold.features.console.recovered_copies import HOST, Copy, copy_for, free_port
+from threefold.features.console.recovered_copies import HOST, RecoveredCopy, copy_for, free_port
 from threefold.health.status.status_words import headline
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.words import duration, size
@@ -59,17 +59,17 @@ async def _prepare_copy(visit: Visit, fields: Fields) -> Preview:
     )
 
 
-def _check_folder(copy: Copy) -> None:
+def _check_folder(copy: RecoveredCopy) -> None:
     try:
         check_access(Destination(copy.data, {}), account())
     except BadInput as error:
         raise BadInput(error.message, hint="allow that with `chmod o+x`, or set another [console] folder") from None
 
 
-def _remove_unfinished(job: Job) -> None:
+def _remove_unfinished(job: ConsoleJob) -> None:
     """A command with a result has recovered the database, and names the files that it lacks."""
     if job.output().result is None:
-        Copy(Path(job.facts["folder"])).remove()
+        RecoveredCopy(Path(job.facts["folder"])).remove()
 
 
 async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
@@ -97,6 +97,6 @@ async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
 
 
 ACTIONS = [
-    Action("recover", "/points", _prepare_copy, clean_up=_remove_unfinished),
-    Action("snapshot", "/points", _prepare_snapshot),
+    ConsoleAction("recover", "/points", _prepare_copy, clean_up=_remove_unfinished),
+    ConsoleAction("snapshot", "/points", _prepare_snapshot),
 ]

@@ -16,9 +16,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.console_visit import Visit
-from threefold.features.console.jobs.job_record import Job, command_text
+from threefold.features.console.jobs.job_record import ConsoleJob, command_text
 from threefold.features.console.planned_recovery import (
     HistoryField,
     plan_recovery,
@@ -293,11 +293,11 @@ def _loses(settings: Settings, target: Target, history: int | None, *, may_lack_
     return "No change that was saved while the system was protected. Nothing is overwritten."
 
 
-def _stop_unfinished(job: Job) -> None:
+def _stop_unfinished(job: ConsoleJob) -> None:
     """The server outlives a killed command. It is stopped, so that the recovery can continue, unless it is in use."""
     into = Path(job.facts["into"])
     if read_marker(into).is_unfinished and not was_used(into):
         TemporaryCopy(into.parent, into.name, shutdown_s=_SHUTDOWN_S, data=into).end_processes()
 
 
-ACTIONS = [Action(_NAME, "/points", _prepare, clean_up=_stop_unfinished, group="switch")]
+ACTIONS = [ConsoleAction(_NAME, "/points", _prepare, clean_up=_stop_unfinished, group="switch")]

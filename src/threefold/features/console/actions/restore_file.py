@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from threefold.features.console import restored_files
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.catalogues import catalogues_of, path_of
 from threefold.features.console.console_visit import Visit
 from threefold.kernel.errors import BadInput, NotFound, Refused
@@ -129,7 +129,7 @@ def _find(catalogue: Catalogue, path: bytes, at: datetime | None) -> _Choice:
 
 
 ACTIONS: Final = [
-    Action("restore-file", "/files", _prepare_download, restored_files.remove_restored),
+    ConsoleAction("restore-file", "/files", _prepare_download, restored_files.remove_restored),
     # An interruption would leave partial files in the application's folder.
-    Action("restore-in-place", "/files", _prepare_in_place, runs_to_end=True),
+    ConsoleAction("restore-in-place", "/files", _prepare_in_place, runs_to_end=True),
 ]

@@ -7,10 +7,10 @@ from dataclasses import replace
 from math import ceil, inf
 from typing import Final
 
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.console_visit import Visit
-from threefold.features.console.store_facts import Contents, contents_of
-from threefold.features.cost.measurements import Flow
+from threefold.features.console.store_facts import StoredContents, contents_of
+from threefold.features.cost.measurements import YearlyTraffic
 from threefold.features.cost.model import requests_cost, transfer_cost
 from threefold.features.cost.price_table import prices_of, providers_of
 from threefold.features.drill.reports.report_words import money
@@ -37,7 +37,7 @@ async def _prepare_scrub(visit: Visit, fields: Fields) -> Preview:
     ]
     if contents.scrub.run and not contents.scrub.finished:
         happens.insert(0, "The unfinished scrub continues where it stopped, so it needs less than is stated here.")
-    flows = {name: Flow(get=each.objects, bytes_in=each.bytes) for name, each in held.items()}
+    flows = {name: YearlyTraffic(get=each.objects, bytes_in=each.bytes) for name, each in held.items()}
     return Preview(
         "Scrub the stores",
         "Start the scrub",
@@ -72,8 +72,8 @@ async def _prepare_repair(visit: Visit, fields: Fields) -> Preview:
         if contents.scrub.run
         else "Only a scrub finds damaged objects, and none has run yet.",
     ]
-    flows = dict.fromkeys(contents.stores, Flow(get=lacking.objects, bytes_in=lacking.bytes))
-    flows[name] = Flow(put=lacking.objects, get=lacking.objects, bytes_out=lacking.bytes)
+    flows = dict.fromkeys(contents.stores, YearlyTraffic(get=lacking.objects, bytes_in=lacking.bytes))
+    flows[name] = YearlyTraffic(put=lacking.objects, get=lacking.objects, bytes_out=lacking.bytes)
     return replace(
         preview,
         happens=happens,
@@ -85,7 +85,7 @@ async def _prepare_repair(visit: Visit, fields: Fields) -> Preview:
     )
 
 
-def _lacking(contents: Contents, name: str) -> StoreListing:
+def _lacking(contents: StoredContents, name: str) -> StoreListing:
     """Estimate what the store ``name`` lacks: for each purpose, the difference to the store that has most."""
     lacking = StoreListing()
     for purpose, own in contents.stores[name].holds.items():
@@ -113,14 +113,14 @@ def _amount(listing: StoreListing) -> str:
     return f"{size(listing.bytes)} in {plural(listing.objects, 'object')}"
 
 
-def _takes(contents: Contents, work: StoreListing, rate: str) -> str:
+def _takes(contents: StoredContents, work: StoreListing, rate: str) -> str:
     """The copies of an object are read one after the other, and several objects in parallel."""
     latency_s = sum(each.today.p50_ms for each in contents.stores.values()) / 1000
     transfer_s = work.bytes / min(_RATES[rate], contents.bytes_s or _ASSUMED_BYTES_S)
     return f"About {duration(ceil(_START_S + transfer_s + work.objects * latency_s / _OBJECTS_AT_ONCE))}."
 
 
-def _costs(settings: Settings, flows: Mapping[str, Flow]) -> str:
+def _costs(settings: Settings, flows: Mapping[str, YearlyTraffic]) -> str:
     try:
         prices = prices_of(settings)
         providers = providers_of(settings, prices)
@@ -137,6 +137,6 @@ def _costs(settings: Settings, flows: Mapping[str, Flow]) -> str:
 
 
 ACTIONS = [
-    Action("scrub", "/stores", _prepare_scrub, group="stores"),
-    Action("repair", "/stores", _prepare_repair, group="stores"),
+    ConsoleAction("scrub", "/stores", _prepare_scrub, group="stores"),
+    ConsoleAction("repair", "/stores", _prepare_repair, group="stores"),
 ]

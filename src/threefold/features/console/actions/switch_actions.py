@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.console_visit import Visit
 from threefold.features.console.console_words import STEP_WORDS
 from threefold.features.failover.failover_health import rebuild_command
@@ -198,8 +198,8 @@ def _refused(title: str, why: Refused) -> Preview:
 
 
 ACTIONS = [
-    Action("failover", "/sites", _failover, runs_to_end=True, group="switch", frees_group=StepKind.PROMOTING),
-    Action("failback", "/sites", _failback, runs_to_end=True, group="switch", frees_group=StepKind.PROMOTING),
-    Action("continue-switch", "/sites", _continue, runs_to_end=True, frees_group=StepKind.PROMOTING),
-    Action("abandon-switch", "/sites", _abandon, runs_to_end=True),
+    ConsoleAction("failover", "/sites", _failover, runs_to_end=True, group="switch", frees_group=StepKind.PROMOTING),
+    ConsoleAction("failback", "/sites", _failback, runs_to_end=True, group="switch", frees_group=StepKind.PROMOTING),
+    ConsoleAction("continue-switch", "/sites", _continue, runs_to_end=True, frees_group=StepKind.PROMOTING),
+    ConsoleAction("abandon-switch", "/sites", _abandon, runs_to_end=True),
 ]

@@ -43,7 +43,7 @@ class End:
 
 
 @dataclass(slots=True)
-class Output:
+class JobOutput:
     """What a job's command has printed so far.
 
     ``steps`` holds the last progress line of each step. A command can have both a result and an error.
@@ -56,7 +56,7 @@ class Output:
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class ConsoleJob:
     """One run of a console action, as its folder records it.
 
     ``link`` is set for a job that runs inside the console, and so has no runner. It is the path of the job's page,
@@ -102,8 +102,8 @@ class Job:
         until = datetime.fromisoformat(end.at) if end else now
         return max(0.0, (until - datetime.fromisoformat(self.started)).total_seconds())
 
-    def output(self) -> Output:
-        found = Output()
+    def output(self) -> JobOutput:
+        found = JobOutput()
         with suppress(FileNotFoundError), (self.folder / OUTPUT).open("rb") as lines:
             for line in lines:
                 _add(found, _parse(line))
@@ -117,10 +117,10 @@ class Job:
         return ""
 
 
-def load_job(folder: Path) -> Job | None:
+def load_job(folder: Path) -> ConsoleJob | None:
     """Read the job that ``folder`` records, or return None if the job was never saved."""
     found = _read(folder / _JOB)
-    return Job(**found | {"folder": folder}) if found else None
+    return ConsoleJob(**found | {"folder": folder}) if found else None
 
 
 def command_line(arguments: list[str], *options: str) -> list[str]:
@@ -138,7 +138,7 @@ def error_of(line: Json) -> ThreefoldError:
     return ThreefoldError(str(line.get("error", "")), hint=str(line.get("hint", "")))
 
 
-def _add(output: Output, line: Json) -> None:
+def _add(output: JobOutput, line: Json) -> None:
     match line.get("type"):
         case "progress":
             continues = bool(output.steps) and all(

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from threefold.features.console.jobs.job_record import CANCEL, ID, LOG, SETTLE, Job, load_job
+from threefold.features.console.jobs.job_record import CANCEL, ID, LOG, SETTLE, ConsoleJob, load_job
 from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.process.child_process import python_command, start_child
@@ -36,22 +36,22 @@ class Jobs:
             raise _not_found()
         return self._system_folder(system) / job_id
 
-    def find(self, system: str, job_id: str) -> Job | None:
+    def find(self, system: str, job_id: str) -> ConsoleJob | None:
         job = load_job(self.folder_of(system, job_id))
         return job and self._settled(job)
 
-    def get(self, system: str, job_id: str) -> Job:
+    def get(self, system: str, job_id: str) -> ConsoleJob:
         """Return the job with this id. Raises NotFound if the system has none."""
         if job := self.find(system, job_id):
             return job
         raise _not_found()
 
-    def of_system(self, system: str) -> list[Job]:
+    def of_system(self, system: str) -> list[ConsoleJob]:
         """The newest first."""
         jobs = filter(None, map(load_job, self._system_folder(system).glob("*")))
         return sorted(map(self._settled, jobs), key=lambda job: job.started, reverse=True)
 
-    def running(self, system: str) -> list[Job]:
+    def running(self, system: str) -> list[ConsoleJob]:
         return [job for job in self.of_system(system) if job.end() is None]
 
     def has_runners(self) -> bool:
@@ -59,7 +59,7 @@ class Jobs:
         self._forget_ended_runners()
         return bool(self._runners)
 
-    def start(self, job: Job) -> None:
+    def start(self, job: ConsoleJob) -> None:
         """Record a job, and start the process that runs it.
 
         Raises Unavailable if the job cannot be recorded: nothing runs outside the audit trail.
@@ -68,7 +68,7 @@ class Jobs:
             self._start_runner(job, lock)
 
     @contextmanager
-    def recording(self, job: Job) -> Iterator[int]:
+    def recording(self, job: ConsoleJob) -> Iterator[int]:
         """Save the job, and hold its lock. For work inside the console, the caller saves the end before it leaves."""
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -82,7 +82,7 @@ class Jobs:
         finally:
             os.close(lock)
 
-    def cancel(self, job: Job) -> None:
+    def cancel(self, job: ConsoleJob) -> None:
         """Ask a running job to stop. Raises Refused for a job that cannot be cancelled."""
         if job.runs_to_end or job.link:
             raise Refused("this job cannot be cancelled", hint="wait for its result")
@@ -94,7 +94,7 @@ class Jobs:
         for job in filter(None, map(load_job, self._folder.glob("*/*"))):
             self._settled(job)
 
-    def _settled(self, job: Job) -> Job:
+    def _settled(self, job: ConsoleJob) -> ConsoleJob:
         self._forget_ended_runners()
         if job.end() is None:
             with suppress(BlockingIOError):  # its runner holds the lock
@@ -106,7 +106,7 @@ class Jobs:
                     os.close(lock)
         return job
 
-    def _start_runner(self, job: Job, lock: int, *arguments: str) -> None:
+    def _start_runner(self, job: ConsoleJob, lock: int, *arguments: str) -> None:
         with (job.folder / LOG).open("ab") as log:
             started = start_child(
                 python_command(_RUNNER, str(job.folder), *arguments),

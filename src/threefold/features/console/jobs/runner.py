@@ -18,7 +18,16 @@ from typing import Final
 
 import psutil
 
-from threefold.features.console.jobs.job_record import LOG, OUTPUT, SETTLE, End, Job, State, command_line, load_job
+from threefold.features.console.jobs.job_record import (
+    LOG,
+    OUTPUT,
+    SETTLE,
+    ConsoleJob,
+    End,
+    State,
+    command_line,
+    load_job,
+)
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.output.words import first_line
 from threefold.kernel.process.child_process import python_command, start_child
@@ -39,7 +48,7 @@ def main() -> None:
     job.save_end(End(state, SystemClock().now().isoformat(), code, left))
 
 
-def _run(job: Job) -> tuple[State, int | None]:
+def _run(job: ConsoleJob) -> tuple[State, int | None]:
     signalled: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: signalled.append(number))
     signal.signal(signal.SIGINT, lambda number, _: signalled.append(number))  # a handler is not inherited; SIG_IGN is
@@ -61,7 +70,7 @@ def _run(job: Job) -> tuple[State, int | None]:
     return stopped or ("interrupted" if signalled or code < 0 else "failed"), code
 
 
-def _settle(job: Job) -> tuple[State, int | None]:
+def _settle(job: ConsoleJob) -> tuple[State, int | None]:
     """The exit code is lost, so the command's last line decides."""
     with suppress(OSError, ValueError, psutil.Error):
         command = psutil.Process(int((job.folder / _PID).read_text()))
@@ -73,7 +82,7 @@ def _settle(job: Job) -> tuple[State, int | None]:
     return "failed" if output.error else "done" if output.result else "interrupted", None
 
 
-def _argv(job: Job) -> tuple[str, ...]:
+def _argv(job: ConsoleJob) -> tuple[str, ...]:
     return python_command("threefold", *command_line(job.arguments, "--json", "--config", job.config))
 
 
@@ -98,7 +107,7 @@ def _wait_for_end(process: psutil.Process, timeout_s: float | None) -> bool:
     return True
 
 
-def _clean_up(job: Job) -> str:
+def _clean_up(job: ConsoleJob) -> str:
     """Returns the reason if it fails."""
     from threefold.features.console.actions.all_actions import ACTIONS  # noqa: PLC0415 - a slow import, which success does not need
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from starlette.responses import Response
 
-from threefold.features.console.actions.action import Action, Fields, Preview
+from threefold.features.console.actions.action import ConsoleAction, Fields, Preview
 from threefold.features.console.actions.all_actions import ACTIONS
 from threefold.features.console.console_visit import SYSTEM, Visit, route
-from threefold.features.console.jobs.job_record import ID, Job, command_text
+from threefold.features.console.jobs.job_record import ID, ConsoleJob, command_text
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 
 _OWN_FIELDS = ("job", "shown", "name", "consent")
@@ -19,7 +19,7 @@ _OWN_FIELDS = ("job", "shown", "name", "consent")
 
 @dataclass(frozen=True, slots=True)
 class _Prepared:
-    action: Action
+    action: ConsoleAction
     fields: Fields
     preview: Preview
     config: Path
@@ -72,7 +72,7 @@ async def _prepare(visit: Visit, fields: Fields) -> _Prepared:
     return _Prepared(action, fields, preview, visit.system.config.absolute())
 
 
-def _running_in_group(visit: Visit, action: Action) -> Job | None:
+def _running_in_group(visit: Visit, action: ConsoleAction) -> ConsoleJob | None:
     names = {each.name for each in ACTIONS.values() if (each.group or each.name) == (action.group or action.name)}
     running = visit.console.jobs.running(visit.system_name)
     return next((job for job in running if job.action in names and ACTIONS[job.action].blocks_group(job)), None)
@@ -88,9 +88,9 @@ def _objection(visit: Visit, prepared: _Prepared) -> ThreefoldError | None:
     return None
 
 
-def _job(visit: Visit, prepared: _Prepared) -> Job:
+def _job(visit: Visit, prepared: _Prepared) -> ConsoleJob:
     preview, console = prepared.preview, visit.console
-    return Job(
+    return ConsoleJob(
         console.jobs.folder_of(visit.system_name, prepared.fields["job"]),
         prepared.action.name,
         preview.title,

@@ -9,8 +9,8 @@ from typing import Final
 from starlette.responses import Response
 
 from threefold.features.console.console_visit import SYSTEM, Visit, route
-from threefold.features.console.jobs.job_record import End, Job, State
-from threefold.features.console.recovered_copies import HOST, Copy, find_copy, login_of
+from threefold.features.console.jobs.job_record import ConsoleJob, End, State
+from threefold.features.console.recovered_copies import HOST, RecoveredCopy, find_copy, login_of
 from threefold.kernel.errors import NotFound
 
 _VERBS: Final = ("start", "stop", "remove")
@@ -35,7 +35,7 @@ async def _change(visit: Visit) -> Response:
     console, link = visit.console, "/points" if verb == "remove" else f"/points/copies/{copy.id}"
     folder = console.jobs.folder_of(visit.system_name, console.clock.new_id()[:12])
     title, now = f"{verb.capitalize()} the copy {copy.id}", console.clock.now().isoformat()
-    job = Job(folder, f"{verb}-copy", title, [], str(visit.system.config), visit.author, now, link=link)
+    job = ConsoleJob(folder, f"{verb}-copy", title, [], str(visit.system.config), visit.author, now, link=link)
     state: State = "failed"
     with console.jobs.recording(job):
         try:
@@ -46,7 +46,7 @@ async def _change(visit: Visit) -> Response:
     return visit.redirect(link)
 
 
-async def _carry_out(visit: Visit, copy: Copy, verb: str) -> None:
+async def _carry_out(visit: Visit, copy: RecoveredCopy, verb: str) -> None:
     if verb == "remove":
         await asyncio.to_thread(copy.remove)
         return

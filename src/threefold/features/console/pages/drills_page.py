@@ -16,10 +16,10 @@ from threefold.features.console.console_visit import SYSTEM, Visit, route
 from threefold.features.drill import result_words
 from threefold.features.drill.drill_result import DrillResult
 from threefold.features.drill.reports import report_words
-from threefold.features.drill.reports.drill_schedule import History
-from threefold.features.drill.reports.report_summary import Summary, number_of
+from threefold.features.drill.reports.drill_schedule import DrillHistory
+from threefold.features.drill.reports.report_summary import ReportSummary, number_of
 from threefold.features.drill.reports.report_verification import HINTS, verify_everywhere
-from threefold.features.drill.reports.signed_files import FILE_NAMES, JSON, Files, Signer
+from threefold.features.drill.reports.signed_files import FILE_NAMES, JSON, Files, ReportSigner
 from threefold.features.drill.reports_wiring import archive_of
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.settings.sections.drill import DEFAULT_PLAN
@@ -34,13 +34,13 @@ _ARCHIVE: Final = "report.zip"
 class Bar:
     """One drill in the picture of the trend. ``centre`` and ``width``: per cent. ``height``: pixels."""
 
-    drill: Summary
+    drill: ReportSummary
     centre: float
     width: float
     height: int
 
 
-def bars_of(summaries: Sequence[Summary]) -> list[Bar]:
+def bars_of(summaries: Sequence[ReportSummary]) -> list[Bar]:
     shown = summaries[-_MAX_BARS:]
     longest, slot = max((each.recovery_seconds or 0 for each in shown), default=0), 100 / max(len(shown), _MIN_SLOTS)
     heights = (max(3, round(_BAR_HEIGHT * (each.recovery_seconds or 0) / (longest or 1))) for each in shown)
@@ -60,7 +60,7 @@ async def _list(visit: Visit) -> Response:
     async with visit.system.parts() as parts:
         archive = archive_of(parts)
         inventory = await archive.inventory()
-    history = History.of(inventory.ordered)
+    history = DrillHistory.of(inventory.ordered)
     due = archive.schedule.due(history, visit.console.clock.now())
     bars = bars_of(inventory.ordered)
     return visit.page(
@@ -78,7 +78,7 @@ async def _verify(visit: Visit) -> Response:
 
 async def _public_key(visit: Visit) -> Response:
     async with visit.system.parts() as parts:
-        text = Signer(parts.keyring.activated(), parts.settings.system.name).public_keys_text
+        text = ReportSigner(parts.keyring.activated(), parts.settings.system.name).public_keys_text
     return _download(text.encode(), "drills.pem")
 
 
@@ -103,7 +103,7 @@ async def _file(visit: Visit) -> Response:
     return _download(packed.getvalue(), f"drill-{summary.name}.zip")
 
 
-async def _read(visit: Visit) -> tuple[Files, Summary]:
+async def _read(visit: Visit) -> tuple[Files, ReportSummary]:
     """Read the drill report that the request names. Raises NotFound unless its signature is valid."""
     name = visit.request.path_params["report"]
     if number_of(name) is None:

@@ -14,7 +14,7 @@ from starlette.responses import FileResponse, Response
 
 from threefold.features.console.catalogues import catalogues_of, path_of
 from threefold.features.console.console_visit import SYSTEM, TEMPLATES, Visit, route
-from threefold.features.console.jobs.job_record import Job
+from threefold.features.console.jobs.job_record import ConsoleJob
 from threefold.features.console.restored_files import KEPT_S, remove_restored, restored_file
 from threefold.kernel.errors import Damaged, NotFound, Refused
 from threefold.protect.files.restoring import browse
@@ -108,7 +108,7 @@ async def _remove(visit: Visit) -> Response:
     return visit.redirect("/files")
 
 
-def _job(visit: Visit) -> Job:
+def _job(visit: Visit) -> ConsoleJob:
     return visit.console.jobs.get(visit.system.name, visit.request.path_params["job"])
 
 

@@ -8,7 +8,7 @@ from starlette.responses import Response
 
 from threefold.features.console.actions.all_actions import ACTIONS
 from threefold.features.console.console_visit import SYSTEM, Visit, route
-from threefold.features.console.jobs.job_record import Job
+from threefold.features.console.jobs.job_record import ConsoleJob
 
 _PAGE_SIZE: Final = 50
 
@@ -40,11 +40,11 @@ async def _cancel(visit: Visit) -> Response:
     return visit.redirect(f"/jobs/{job.id}")
 
 
-def _job(visit: Visit) -> Job:
+def _job(visit: Visit) -> ConsoleJob:
     return visit.console.jobs.get(visit.system.name, visit.request.path_params["job"])
 
 
-def _context(visit: Visit, job: Job) -> dict[str, Any]:
+def _context(visit: Visit, job: ConsoleJob) -> dict[str, Any]:
     end = job.end()  # before the output, which is complete then
     return {"job": job, "end": end, "output": job.output(), "seconds": job.seconds(visit.console.clock.now())}
 

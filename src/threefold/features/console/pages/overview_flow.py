@@ -33,7 +33,7 @@ _OF_LEADER: Final = {
 }
 
 
-class Flow(StrEnum):
+class FlowState(StrEnum):
     """The values are also CSS classes."""
 
     FLOWS = "flows"
@@ -50,18 +50,18 @@ class Node:
     tone: Tone
     state: str
     detail: str = ""
-    inflow: Flow = Flow.IDLE
+    inflow: FlowState = FlowState.IDLE
 
 
 @dataclass(frozen=True, slots=True)
-class Lane:
+class FlowLane:
     """The way of the database, or of the files. ``to_stores``: from the last node to each store."""
 
     nodes: tuple[Node, ...]
-    to_stores: tuple[Flow, ...]
+    to_stores: tuple[FlowState, ...]
 
     @property
-    def outflow(self) -> Flow:
+    def outflow(self) -> FlowState:
         return _best(self.to_stores)
 
 
@@ -73,14 +73,14 @@ class Picture:
     """
 
     site: str
-    lanes: tuple[Lane, ...]
+    lanes: tuple[FlowLane, ...]
     stores: tuple[Node, ...]
-    to_standby: tuple[Flow, ...]  # from each store
+    to_standby: tuple[FlowState, ...]  # from each store
     other_site: str
     standby: Node
 
     @property
-    def to_stores(self) -> tuple[Flow, ...]:
+    def to_stores(self) -> tuple[FlowState, ...]:
         """Of all lanes together."""
         return tuple(map(_best, zip(*(lane.to_stores for lane in self.lanes), strict=True)))
 
@@ -92,35 +92,36 @@ def picture_of(status: ProtectionStatus, site_names: tuple[str, ...]) -> Picture
     stores, standby = _stores(status), _standby(status, other)
     lanes = tuple(filter(None, (_database_lane(status, stores), _files_lane(status, stores))))
     to_standby = tuple(
-        standby.inflow if each.counts and lanes[0].outflow is Flow.FLOWS else Flow.IDLE for each in status.stores
+        standby.inflow if each.counts and lanes[0].outflow is FlowState.FLOWS else FlowState.IDLE
+        for each in status.stores
     )
     return Picture(site, lanes, stores, to_standby, other, standby)
 
 
-def _best(flows: tuple[Flow, ...]) -> Flow:
-    return next(each for each in Flow if each in flows)
+def _best(flows: tuple[FlowState, ...]) -> FlowState:
+    return next(each for each in FlowState if each in flows)
 
 
-def _database_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane:
+def _database_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> FlowLane:
     leader = _leader(status)
-    if leader.tone in {Tone.GOOD, Tone.WARNING} or leader.inflow is Flow.FLOWS:
-        to_stores = tuple(_into(each, sends=leader.inflow is Flow.FLOWS) for each in stores)
+    if leader.tone in {Tone.GOOD, Tone.WARNING} or leader.inflow is FlowState.FLOWS:
+        to_stores = tuple(_into(each, sends=leader.inflow is FlowState.FLOWS) for each in stores)
     else:
-        to_stores = (Flow.IDLE,) * len(stores)
+        to_stores = (FlowState.IDLE,) * len(stores)
     if (source := status.source) is None or source.promoted:
-        return Lane((_primary(status, "Database", Flow.IDLE), leader), to_stores)
+        return FlowLane((_primary(status, "Database", FlowState.IDLE), leader), to_stores)
     tone = TONES[state_of(source.faults)] if source.faults else Tone.GOOD
-    flow = {Tone.BAD: Flow.STOPS, Tone.UNKNOWN: Flow.IDLE}.get(tone, Flow.FLOWS)
+    flow = {Tone.BAD: FlowState.STOPS, Tone.UNKNOWN: FlowState.IDLE}.get(tone, FlowState.FLOWS)
     lag = "" if source.rpo_s is None else f"lag {duration(source.rpo_s)}"
     state = "followed" if tone is Tone.GOOD else copy_state(source)
-    return Lane((Node("cloud", "Source", tone, state, lag), _primary(status, "Copy", flow), leader), to_stores)
+    return FlowLane((Node("cloud", "Source", tone, state, lag), _primary(status, "Copy", flow), leader), to_stores)
 
 
-def _into(store: Node, *, sends: bool) -> Flow:
-    return Flow.STOPS if store.tone is Tone.BAD else Flow.FLOWS if sends else Flow.IDLE
+def _into(store: Node, *, sends: bool) -> FlowState:
+    return FlowState.STOPS if store.tone is Tone.BAD else FlowState.FLOWS if sends else FlowState.IDLE
 
 
-def _primary(status: ProtectionStatus, title: str, inflow: Flow) -> Node:
+def _primary(status: ProtectionStatus, title: str, inflow: FlowState) -> Node:
     problems = status.commits.problems if status.commits else None
     effects = {effect_of(each) for each in problems or ()}
     healthy = (Tone.UNKNOWN, "no answer") if problems is None else (Tone.GOOD, "answers")
@@ -134,22 +135,22 @@ def _leader(status: ProtectionStatus) -> Node:
     seen, title = status.leader_seen, "DRaaS server"
     host = f"on {status.leader.host}" if status.leader else ""
     if status.is_starting and not (seen and seen.lives):
-        return Node("server", title, Tone.BAD, "starting", "", Flow.STOPS)
+        return Node("server", title, Tone.BAD, "starting", "", FlowState.STOPS)
     if seen is not None and (seen.ended or seen.state == "stopped"):
-        return Node("server", title, Tone.BAD, "not running", host, Flow.STOPS)
+        return Node("server", title, Tone.BAD, "not running", host, FlowState.STOPS)
     if seen is None or not seen.lives:
         if (seen and seen.unasked) or sum(each.answers for each in status.stores) < QUORUM:
             return Node("server", title, Tone.UNKNOWN, "unknown", host)
-        return Node("server", title, Tone.BAD, "does not report" if seen else "never started", host, Flow.STOPS)
+        return Node("server", title, Tone.BAD, "does not report" if seen else "never started", host, FlowState.STOPS)
     tone, state = _OF_LEADER.get(seen.state, (Tone.UNKNOWN, seen.state))
     if status.leader and status.leader.waits_for_line:
         state = "waits for the line"
     if seen.age_s is None:
         return Node("server", title, Tone.UNKNOWN, "unknown", host)
     if not receives_changes(status):
-        return Node("server", title, tone, state, host, Flow.STOPS)
+        return Node("server", title, tone, state, host, FlowState.STOPS)
     primary_answers = status.commits is not None and status.commits.problems is not None
-    return Node("server", title, tone, state, host, Flow.FLOWS if primary_answers else Flow.IDLE)
+    return Node("server", title, tone, state, host, FlowState.FLOWS if primary_answers else FlowState.IDLE)
 
 
 def _stores(status: ProtectionStatus) -> tuple[Node, ...]:
@@ -165,12 +166,16 @@ def _stores(status: ProtectionStatus) -> tuple[Node, ...]:
     return tuple(nodes)
 
 
-def _files_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane | None:
-    idle = (Flow.IDLE,) * len(stores)
+def _files_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> FlowLane | None:
+    idle = (FlowState.IDLE,) * len(stores)
     if not status.files:
         names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
-        agent = Node("server", "Files agent", Tone.UNKNOWN, "not set up", inflow=Flow.STOPS)
-        return Lane((Node("files", "Files", Tone.WARNING, "not stored", f"of {names}"), agent), idle) if names else None
+        agent = Node("server", "Files agent", Tone.UNKNOWN, "not set up", inflow=FlowState.STOPS)
+        return (
+            FlowLane((Node("files", "Files", Tone.WARNING, "not stored", f"of {names}"), agent), idle)
+            if names
+            else None
+        )
     worst = min(status.files, key=lambda each: GRAVEST.index(each.protection))
     known, tone = [each.status for each in status.files if each.status], TONES[worst.protection]
     amount = f"{plural(sum(each.files for each in known), 'file')}, {size(sum(each.bytes for each in known))}"
@@ -180,14 +185,18 @@ def _files_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> Lane | No
     )
     runs = {each.runs for each in status.files}
     if False in runs:
-        return Lane((files, Node("server", "Files agent", Tone.BAD, "not connected", inflow=Flow.STOPS)), idle)
+        return FlowLane((files, Node("server", "Files agent", Tone.BAD, "not connected", inflow=FlowState.STOPS)), idle)
     if worst.protection is Protection.UNKNOWN:
-        return Lane((files, Node("server", "Files agent", Tone.UNKNOWN, "unknown")), idle)
+        return FlowLane((files, Node("server", "Files agent", Tone.UNKNOWN, "unknown")), idle)
     fails, host = tone is Tone.BAD, worst.host and f"on {worst.host}"
     agent = Node(
-        "server", "Files agent", *((Tone.BAD, "fails") if fails else (Tone.GOOD, "copies each file")), host, Flow.FLOWS
+        "server",
+        "Files agent",
+        *((Tone.BAD, "fails") if fails else (Tone.GOOD, "copies each file")),
+        host,
+        FlowState.FLOWS,
     )
-    return Lane((files, agent), tuple(Flow.STOPS if fails else _into(each, sends=True) for each in stores))
+    return FlowLane((files, agent), tuple(FlowState.STOPS if fails else _into(each, sends=True) for each in stores))
 
 
 def _standby(status: ProtectionStatus, site: str) -> Node:
@@ -200,9 +209,9 @@ def _standby(status: ProtectionStatus, site: str) -> Node:
     if sites.ages[site] >= SILENCE_S or agent.role != "standby":
         return Node("database", "Standby", role.tone, str(role))
     if not agent.copy_ready:
-        return Node("database", "Standby", Tone.WARNING, "not ready", inflow=Flow.STOPS)
+        return Node("database", "Standby", Tone.WARNING, "not ready", inflow=FlowState.STOPS)
     source = "follows the database" if agent.position.get("streaming") else "follows the stores"
-    return Node("database", "Standby", Tone.GOOD, "ready", source, Flow.FLOWS)
+    return Node("database", "Standby", Tone.GOOD, "ready", source, FlowState.FLOWS)
 
 
 def milliseconds(seconds: float) -> str:

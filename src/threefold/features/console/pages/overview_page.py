@@ -17,7 +17,7 @@ from threefold.features.console.console_words import uncommon_terms
 from threefold.features.console.next_action import offers_for, seems_lost, with_cause_first
 from threefold.features.console.pages import overview_facts as facts
 from threefold.features.console.pages.overview_flow import milliseconds, picture_of
-from threefold.features.console.shown_systems import System
+from threefold.features.console.shown_systems import ShownSystem
 from threefold.features.failover import failover_health
 from threefold.health.facts.fact_table import Snapshots
 from threefold.health.status import status_words
@@ -103,7 +103,7 @@ async def _state(visit: Visit) -> Response:
     return visit.page("state.html", status=status, headline=status and status_words.headline(status))
 
 
-async def _context(system: System, wait_s: float | None) -> dict[str, Any]:
+async def _context(system: ShownSystem, wait_s: float | None) -> dict[str, Any]:
     status = await system.measure(wait_s)
     if status is None:
         return {"status": None}

@@ -42,7 +42,7 @@ _AROUND_A_CHANGE = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class AxisMarker:
     """A marker on the time axis of the recovery points.
 
     ``kind`` is snapshot, single, unusable, restore-point, switch or mass-change. ``link`` is a path below the
@@ -79,7 +79,7 @@ class Axis:
         cut = (replace(each, since=max(each.since, self.since), until=min(each.until, self.until)) for each in periods)
         return [each for each in cut if each.since < each.until]
 
-    def events(self, events: Iterable[Event]) -> list[Event]:
+    def events(self, events: Iterable[AxisMarker]) -> list[AxisMarker]:
         """The newest first. An event from a clock that is ahead is kept."""
         return sorted((each for each in events if each.at >= self.since), key=lambda each: each.at, reverse=True)
 
@@ -134,7 +134,7 @@ def _range(visit: Visit) -> str:
     return name if name in RANGES else "all"
 
 
-async def _unless_unknown(what: str, events: Awaitable[list[Event]], unknown: list[str]) -> list[Event]:
+async def _unless_unknown(what: str, events: Awaitable[list[AxisMarker]], unknown: list[str]) -> list[AxisMarker]:
     try:
         return await events
     except ThreefoldError as error:
@@ -156,14 +156,14 @@ async def _activity(
         return LogActivity()
 
 
-def _snapshots(all_parts: Sequence[RecoveryPoints]) -> Iterator[Event]:
+def _snapshots(all_parts: Sequence[RecoveryPoints]) -> Iterator[AxisMarker]:
     for each in all_parts[-1].catalogue.summaries:
         if why := _unusable(all_parts, each):
-            yield Event(each.stopped, "unusable", f"Snapshot, not usable: {why}")
+            yield AxisMarker(each.stopped, "unusable", f"Snapshot, not usable: {why}")
         else:
             damage = ", with damaged pages" if each.damaged_pages else ""
             kind, title = ("single", "Single moment") if each.is_single else ("snapshot", "Snapshot")
-            yield Event(each.stopped, kind, f"{title} of {size(each.size)}{damage}")
+            yield AxisMarker(each.stopped, kind, f"{title} of {size(each.size)}{damage}")
 
 
 def _unusable(all_parts: Sequence[RecoveryPoints], snapshot: Summary) -> str:
@@ -184,17 +184,17 @@ def _kept_copies(all_parts: Sequence[RecoveryPoints]) -> list[dict[str, object]]
     return found
 
 
-def _restore_points(activity: LogActivity | None) -> Iterator[Event]:
+def _restore_points(activity: LogActivity | None) -> Iterator[AxisMarker]:
     """A name can repeat, so the link has the position."""
     for each in activity.restore_points if activity else ():
         link = f"/actions/recover?{urlencode({'to': str(each.end)})}"
         name = each.name.decode(errors="replace")
-        yield Event(each.at, "restore-point", f"Restore point {name}", link, "Recover a copy")
+        yield AxisMarker(each.at, "restore-point", f"Restore point {name}", link, "Recover a copy")
 
 
-async def _switches(parts: Components) -> list[Event]:
+async def _switches(parts: Components) -> list[AxisMarker]:
     return [
-        Event(
+        AxisMarker(
             datetime.fromisoformat(each.order.at),
             "switch",
             f"Switch from {each.source} to {each.target}",
@@ -206,12 +206,12 @@ async def _switches(parts: Components) -> list[Event]:
     ]
 
 
-async def _mass_changes(parts: Components) -> list[Event]:
+async def _mass_changes(parts: Components) -> list[AxisMarker]:
     state, events = await read_state(parts.stores, parts.keyring), []
     for alert in state.alerts if state else ():
         at = datetime.fromisoformat(alert.at)
         query = urlencode({"since": iso(at - _AROUND_A_CHANGE), "until": iso(at + _AROUND_A_CHANGE)})
-        events.append(Event(at, "mass-change", f"Mass change: {alert.summary}", f"/records?{query}", "Undo"))
+        events.append(AxisMarker(at, "mass-change", f"Mass change: {alert.summary}", f"/records?{query}", "Undo"))
     return events
 
 

@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from threefold.features.console.console_visit import SYSTEM, Visit, route
-from threefold.features.console.jobs.job_record import Job
+from threefold.features.console.jobs.job_record import ConsoleJob
 from threefold.features.console.records_site import recorded, records_of
 from threefold.features.undo.audit_trail import undo_action
 from threefold.features.undo.records_results import UndoRequest
@@ -58,7 +58,7 @@ async def _apply(visit: Visit, request: Request, host: PageHost, _: RecordsBacke
     return visit.redirect(f"{_PATH}/jobs/{job['id']}")
 
 
-def _entry(visit: Visit, preview_id: str) -> Job:
+def _entry(visit: Visit, preview_id: str) -> ConsoleJob:
     """What the apply of a preview adds to the audit trail. Raises NotFound, Refused."""
     preview, request = records_of(visit.console, visit.system).of_operators.finished_preview(preview_id)
     database = getattr(preview.result, "database", "")
@@ -70,7 +70,7 @@ def _entry(visit: Visit, preview_id: str) -> Job:
         "--apply",
     )
     title = undo_action(request.transaction) if isinstance(request, UndoRequest) else f"restore in {request.table}"
-    return Job(
+    return ConsoleJob(
         visit.console.jobs.folder_of(visit.system_name, preview_id[:12]),
         "records",
         title[0].upper() + title[1:],

@@ -11,7 +11,7 @@ from threefold.features.console.console_visit import SYSTEM, Visit, route
 from threefold.features.console.console_words import STEP_WORDS
 from threefold.features.console.next_action import ready_standby, seems_lost
 from threefold.features.failover import failover_health
-from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.switch_host import is_carried_out_here
 from threefold.features.failover.switching import switch_words
 from threefold.features.failover.switching.switch_request import bytes_behind
@@ -34,13 +34,13 @@ class SiteCard:
     address: str
     is_active: bool
     role: StatusLine | None
-    agent: AgentStatus | None
+    agent: SiteAgentStatus | None
     copy: str
     lag: str
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class SwitchProgress:
     """Of a switch that has not ended. ``waiting``: why it does not advance, and a hint."""
 
     waiting: tuple[str, str] | None
@@ -76,7 +76,7 @@ def _card(status: ProtectionStatus, name: str, address: str) -> SiteCard:
     return SiteCard(name, address, is_active, role, agent, _copy(agent) if agent else "", _lag(status, agent))
 
 
-def _copy(agent: AgentStatus) -> str:
+def _copy(agent: SiteAgentStatus) -> str:
     """Say how the standby follows, or why it is not ready. `threefold status` also has its position."""
     if "replayed" not in agent.position or agent.role != "standby":
         return failover_health.copy_text(agent)
@@ -86,7 +86,7 @@ def _copy(agent: AgentStatus) -> str:
     return (source if agent.copy_ready else f"not ready: {agent.copy_why or 'it is being prepared'}") + age
 
 
-def _lag(status: ProtectionStatus, agent: AgentStatus | None) -> str:
+def _lag(status: ProtectionStatus, agent: SiteAgentStatus | None) -> str:
     if agent is None or agent.role != "standby":
         return ""
     age_s = status.leader_seen.age_s if status.leader_seen else None
@@ -96,7 +96,7 @@ def _lag(status: ProtectionStatus, agent: AgentStatus | None) -> str:
     return f"{size(behind)} behind the stores" if behind else "none: it has every change that the stores have"
 
 
-def _progress(sites: Sites, settings: Settings) -> Progress | None:
+def _progress(sites: Sites, settings: Settings) -> SwitchProgress | None:
     switch = sites.switches.newest
     if switch is None or switch.concluded:
         return None
@@ -106,7 +106,7 @@ def _progress(sites: Sites, settings: Settings) -> Progress | None:
     is_slow = (sites.since_order_s or 0) - switch.last.seconds > switch_words.QUIET_S
     is_explained = acting is not None or not _runs_here(switch, settings)  # a command has no beacon
     waiting = switch_words.why_waiting(switch, acting) if is_slow and is_explained else None
-    return Progress(waiting, needs_process=not has_process)
+    return SwitchProgress(waiting, needs_process=not has_process)
 
 
 def _runs_here(switch: Switch, settings: Settings) -> bool:

@@ -20,7 +20,7 @@ _MEASURING: Final = "being measured"
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class SystemRow:
     """One system in the console's list of systems.
 
     ``headline`` is None until the system is measured. The lowest ``rank`` is the worst.
@@ -35,14 +35,14 @@ class Row:
     drill: facts.Fact = facts.UNKNOWN
 
 
-def row_of(status: ProtectionStatus, snapshot: facts.Fact) -> Row:
+def row_of(status: ProtectionStatus, snapshot: facts.Fact) -> SystemRow:
     headline, assessment = status_words.headline(with_cause_first(status)), status.assessment
     rank = not headline.alarm, GRAVEST.index(assessment.protection), not status.applications
     shown = facts.rpo(status), snapshot, facts.last_drill(status)
-    return Row(status.system, rank, headline, assessment.holds, *shown)
+    return SystemRow(status.system, rank, headline, assessment.holds, *shown)
 
 
-def context_of(rows: list[Row]) -> dict[str, Any]:
+def context_of(rows: list[SystemRow]) -> dict[str, Any]:
     rows = sorted(rows, key=lambda row: (row.rank, row.name))
     states = (row.headline.state if row.headline else _MEASURING for row in rows)
     stopped = [row.name for row in rows if row.headline and row.headline.alarm]
@@ -61,7 +61,7 @@ async def _live(visit: Visit) -> Response:
 
 async def _measure(visit: Visit, wait_s: float) -> dict[str, Any]:
     rows = [
-        row_of(status, facts.last_snapshot(system.snapshots.value, status)) if status else Row(system.name)
+        row_of(status, facts.last_snapshot(system.snapshots.value, status)) if status else SystemRow(system.name)
         for system, status in await visit.console.systems.measure_all(wait_s)
     ]
     return context_of(rows)

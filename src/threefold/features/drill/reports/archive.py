@@ -17,10 +17,10 @@ from typing import Final
 
 from threefold.features.drill.drill_result import DrillResult
 from threefold.features.drill.reports.chain import fork_warning
-from threefold.features.drill.reports.drill_schedule import DrillSchedule, Due, History, day_of
-from threefold.features.drill.reports.report_summary import Summary, in_order, number_of
-from threefold.features.drill.reports.signed_files import FILE_NAMES, Files, Signer, examine
-from threefold.features.drill.reports.stored_reports import Listing, StoredReports
+from threefold.features.drill.reports.drill_schedule import DrillHistory, DrillSchedule, Due, day_of
+from threefold.features.drill.reports.report_summary import ReportSummary, in_order, number_of
+from threefold.features.drill.reports.signed_files import FILE_NAMES, Files, ReportSigner, examine
+from threefold.features.drill.reports.stored_reports import ReportListing, StoredReports
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
@@ -93,24 +93,24 @@ def write_report(folder: Path, files: Files) -> None:
 
 
 @dataclass
-class Inventory:
+class KnownReports:
     """What is known of the reports. ``summaries``: of the intact ones, by name. ``local``: those in the folder.
 
     ``listing``: None if the stores did not answer. ``trouble``: why they did not, or why a later request failed.
     ``names``: of all reports, also damaged ones.
     """
 
-    summaries: dict[str, Summary] = field(default_factory=dict)
+    summaries: dict[str, ReportSummary] = field(default_factory=dict)
     local: set[str] = field(default_factory=set)
     names: set[str] = field(default_factory=set)
-    listing: Listing | None = None
+    listing: ReportListing | None = None
     trouble: str = ""
     warnings: list[str] = field(default_factory=list)
     fetched: list[str] = field(default_factory=list)
     uploaded: list[str] = field(default_factory=list)
 
     @property
-    def ordered(self) -> list[Summary]:
+    def ordered(self) -> list[ReportSummary]:
         return in_order(self.summaries.values())
 
     @property
@@ -131,7 +131,7 @@ class Inventory:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class KeptReport:
     """A new report. ``stored``: whether two stores have it. ``next_due``: a date."""
 
     folder: Path
@@ -159,7 +159,7 @@ class ReportArchive:
         self.folder = folder
         self.schedule = schedule
         self.stored = StoredReports(stores, keyring, clock)
-        self.keys = Signer(keyring, system).known
+        self.keys = ReportSigner(keyring, system).known
         self._system = system
         self._keyring = keyring
         self._clock = clock
@@ -168,9 +168,9 @@ class ReportArchive:
         """Whether a scheduled drill starts now. Also stores the reports that only the folder has."""
         inventory = await self.inventory()
         await self.upload(inventory)
-        return self.schedule.due(History.of(inventory.ordered), self._clock.now())
+        return self.schedule.due(DrillHistory.of(inventory.ordered), self._clock.now())
 
-    async def keep(self, result: DrillResult) -> Kept:
+    async def keep(self, result: DrillResult) -> KeptReport:
         """Write the report of a drill. Raises BadInput if neither the folder nor the stores accept it."""
         inventory = await self.inventory()
         summary, files = self._sign(result, inventory)
@@ -194,25 +194,25 @@ class ReportArchive:
                 "`threefold drill run` or `threefold drill list --fetch` stores it"
             )
         warnings = tuple(dict.fromkeys(inventory.warnings))
-        return Kept(folder, summary.name, summary.number, summary.sha256, stored, summary.next_due, warnings)
+        return KeptReport(folder, summary.name, summary.number, summary.sha256, stored, summary.next_due, warnings)
 
-    async def inventory(self) -> Inventory:
+    async def inventory(self) -> KnownReports:
         """Read the folder, and the summaries of the other reports from the stores. Changes nothing."""
-        inventory = Inventory()
+        inventory = KnownReports()
         self._read_folder(inventory)
         async with _noting_failure(inventory), asyncio.timeout(_LISTING_TIMEOUT_S):
             inventory.listing = await self.stored.listing()
         await self._read_summaries(inventory)
         return inventory
 
-    async def upload(self, inventory: Inventory) -> None:
+    async def upload(self, inventory: KnownReports) -> None:
         """Store the intact reports that only the folder has."""
         if (listing := inventory.listing) is None:
             return
         for name in sorted(inventory.local - (listing.reports & listing.summaries)):
             await self._put(inventory, inventory.summaries[name], read_report(self.folder / name))
 
-    async def fetch(self, inventory: Inventory) -> None:
+    async def fetch(self, inventory: KnownReports) -> None:
         """Copy the reports that the folder lacks from the stores. It replaces no file. Raises BadInput."""
         for name in sorted(inventory.listing.reports if inventory.listing else ()):
             if inventory.trouble or (self.folder / name).exists():
@@ -225,7 +225,7 @@ class ReportArchive:
                 inventory.local.add(name)
                 inventory.fetched.append(name)
 
-    async def read(self, name: str) -> tuple[Files, Summary]:
+    async def read(self, name: str) -> tuple[Files, ReportSummary]:
         """A verified report from the folder, or else from the stores. Raises what `read_stored` raises."""
         with suppress(BadInput):
             files = read_report(self.folder / name)
@@ -234,7 +234,7 @@ class ReportArchive:
                 return files, found.summary
         return await self.read_stored(name)
 
-    async def read_stored(self, name: str) -> tuple[Files, Summary]:
+    async def read_stored(self, name: str) -> tuple[Files, ReportSummary]:
         """A verified report from the stores. Raises Damaged, also if it is absent; Unavailable."""
         files = await self.stored.files(name)
         if files is None:
@@ -244,19 +244,19 @@ class ReportArchive:
             raise Damaged(found.problem or "it contains another report")
         return files, found.summary
 
-    def _sign(self, result: DrillResult, inventory: Inventory) -> tuple[Summary, Files]:
+    def _sign(self, result: DrillResult, inventory: KnownReports) -> tuple[ReportSummary, Files]:
         from threefold.features.drill.reports.contents import write_files  # noqa: PLC0415 - reportlab is slow to import
 
         earlier = inventory.ordered
         began = datetime.fromisoformat(result.began_at)
-        passed_at = began if result.outcome == "passed" else History.of(earlier).passed_at
+        passed_at = began if result.outcome == "passed" else DrillHistory.of(earlier).passed_at
         next_due = day_of(self.schedule.due_at(passed_at) or began)
         result = replace(result, scope=replace(result.scope, next_due=next_due))
         number = 1 + max((number_of(name) or 0 for name in inventory.names), default=0)
-        signer = Signer(self._keyring, self._system, {each.key for each in earlier})
+        signer = ReportSigner(self._keyring, self._system, {each.key for each in earlier})
         return write_files(result, number, earlier, signer, stores_reached=not inventory.trouble)
 
-    async def _complete(self, inventory: Inventory, summary: Summary) -> None:
+    async def _complete(self, inventory: KnownReports, summary: ReportSummary) -> None:
         """Find a report that another machine wrote meanwhile, and fetch those that the folder lacks."""
         inventory.summaries[summary.name] = summary
         async with _noting_failure(inventory), asyncio.timeout(_LISTING_TIMEOUT_S):
@@ -272,7 +272,7 @@ class ReportArchive:
             numbers = ", ".join(str(number_of(name)) for name in inventory.fetched)
             inventory.warnings.append(f"earlier reports were missing from the folder, and were fetched: {numbers}")
 
-    def _read_folder(self, inventory: Inventory) -> None:
+    def _read_folder(self, inventory: KnownReports) -> None:
         try:
             folders = [each for each in report_folders(self.folder) if number_of(each.name)]
         except BadInput as error:
@@ -293,14 +293,14 @@ class ReportArchive:
                 problem = found.problem or "it contains another report"
                 inventory.warnings.append(f"{folder}: {problem}; run `threefold drill verify`")
 
-    async def _read_summaries(self, inventory: Inventory) -> None:
+    async def _read_summaries(self, inventory: KnownReports) -> None:
         for name in inventory.listing.names if inventory.listing else ():
             if name not in inventory.summaries and not inventory.trouble:
                 async with _noting_failure(inventory, name):
                     inventory.summaries[name] = await self._read_summary(name)
             inventory.names.add(name)
 
-    async def _read_summary(self, name: str) -> Summary:
+    async def _read_summary(self, name: str) -> ReportSummary:
         """The report itself replaces a summary that is damaged, or was never written."""
         try:
             summary = await self.stored.summary(name)
@@ -308,7 +308,7 @@ class ReportArchive:
             summary = None
         return summary or (await self.read_stored(name))[1]
 
-    async def _put(self, inventory: Inventory, summary: Summary, files: Files) -> None:
+    async def _put(self, inventory: KnownReports, summary: ReportSummary, files: Files) -> None:
         if not inventory.trouble:
             async with _noting_failure(inventory, summary.name):
                 await self.stored.put(summary, files)
@@ -316,7 +316,7 @@ class ReportArchive:
 
 
 @asynccontextmanager
-async def _noting_failure(inventory: Inventory, name: str = "") -> AsyncIterator[None]:
+async def _noting_failure(inventory: KnownReports, name: str = "") -> AsyncIterator[None]:
     """Damage concerns the report ``name`` only. Any other error ends the use of the stores."""
     try:
         yield

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from threefold.features.drill.reports.report_summary import Summary, chain_ends, in_order, number_of
+from threefold.features.drill.reports.report_summary import ReportSummary, chain_ends, in_order, number_of
 from threefold.features.drill.reports.signed_files import Examined
 
 
@@ -26,7 +26,7 @@ class Problem:
     text: str
 
 
-def authentic(reports: Mapping[str, Examined]) -> list[Summary]:
+def authentic(reports: Mapping[str, Examined]) -> list[ReportSummary]:
     """The summaries of the reports whose report.json is authentic, in order."""
     return in_order({each.summary for each in reports.values() if each.summary})
 
@@ -69,7 +69,7 @@ def _gaps(numbers: set[int | None], newest: int) -> Iterator[Problem]:
         before = number
 
 
-def expectation_problems(summaries: Sequence[Summary], expected: int | str) -> Iterator[Problem]:
+def expectation_problems(summaries: Sequence[ReportSummary], expected: int | str) -> Iterator[Problem]:
     """Yield a problem if the report that the user expects is missing.
 
     ``expected`` is the number of the newest report, or the beginning of its hash.
@@ -83,11 +83,11 @@ def expectation_problems(summaries: Sequence[Summary], expected: int | str) -> I
         yield Problem(expected[:16], "missing", "no report has the expected hash")
 
 
-def is_expected(summary: Summary, expected: int | str) -> bool:
+def is_expected(summary: ReportSummary, expected: int | str) -> bool:
     return summary.number == expected if isinstance(expected, int) else summary.sha256.startswith(expected)
 
 
-def fork_warning(summaries: Sequence[Summary]) -> str:
+def fork_warning(summaries: Sequence[ReportSummary]) -> str:
     """Return a warning if the chain has forked, so that several reports lack a successor; otherwise "".
 
     The chain must have no missing reports.

@@ -13,10 +13,19 @@ from typing import Final
 
 from threefold.features.drill.costs import comparison
 from threefold.features.drill.criteria import CRITERIA
-from threefold.features.drill.drill_result import Check, DrillResult, Timing, Write
-from threefold.features.drill.reports.report_summary import Link, Summary, chain_ends, report_name
+from threefold.features.drill.drill_result import DrillCheck, DrillResult, Timing, Write
+from threefold.features.drill.reports.report_summary import ChainLink, ReportSummary, chain_ends, report_name
 from threefold.features.drill.reports.report_words import UNKNOWN, moment, money, number, seconds, trend
-from threefold.features.drill.reports.signed_files import FORMAT, HTML, JSON, PDF, SUMS, Files, Signer, signed_files
+from threefold.features.drill.reports.signed_files import (
+    FORMAT,
+    HTML,
+    JSON,
+    PDF,
+    SUMS,
+    Files,
+    ReportSigner,
+    signed_files,
+)
 from threefold.kernel.output.words import size
 from threefold.recover.estimate.estimate import rates_sentences, sizes_text
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
@@ -36,18 +45,18 @@ _TREND_FIELDS: Final = ("name", "began_at", "plan", "outcome", "recovery_seconds
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class ChainPosition:
     """A report's place in the chain. ``keys``: fingerprints, the signing key last. ``trend``: the drills before."""
 
     number: int
     name: str
-    previous: tuple[Link, ...]
+    previous: tuple[ChainLink, ...]
     stores_reached: bool
     keys: tuple[str, ...]
-    trend: tuple[Summary, ...]
+    trend: tuple[ReportSummary, ...]
 
 
-def report_document(result: DrillResult, position: Position) -> Document:
+def report_document(result: DrillResult, position: ChainPosition) -> Document:
     sections = {
         "Result": _result(result),
         "1. Scope": _scope(result),
@@ -253,7 +262,7 @@ def _cost(result: DrillResult) -> Iterator[Block]:
         )
 
 
-def _conclusion(result: DrillResult, position: Position) -> Iterator[Block]:
+def _conclusion(result: DrillResult, position: ChainPosition) -> Iterator[Block]:
     met = {True: "yes", False: "NO", None: "not assessed"}
     objectives = [(each.name, each.target, each.result, met[each.met]) for each in result.objectives]
     yield from _table(("Objective", "Target", "Result", "Met"), objectives, _NOT_REACHED)
@@ -280,7 +289,7 @@ def _conclusion(result: DrillResult, position: Position) -> Iterator[Block]:
     )
 
 
-def _signature(position: Position) -> Iterator[Block]:
+def _signature(position: ChainPosition) -> Iterator[Block]:
     previous = [("Previous report", f"{link.name}, with the SHA-256 hash\n{link.sha256}") for link in position.previous]
     yield _facts(
         ("This report", position.name),
@@ -306,13 +315,13 @@ def _appendix(result: DrillResult) -> Iterator[Block]:
         yield from _table(("Database", "Table", "Rows", "Checksum"), tables)
 
 
-def _checks(checks: Iterable[Check], empty: str = _NOT_REACHED) -> Iterator[Block]:
+def _checks(checks: Iterable[DrillCheck], empty: str = _NOT_REACHED) -> Iterator[Block]:
     words = {True: "passed", False: "FAILED", None: "not checked"}
     rows = [(each.name, words[each.passed], _shortened(each.detail) + _took(each)) for each in checks]
     return _table(("Check", "Result", "Details"), rows, empty)
 
 
-def _took(check: Check) -> str:
+def _took(check: DrillCheck) -> str:
     return "" if check.seconds is None else f" ({seconds(check.seconds)})"
 
 
@@ -339,16 +348,16 @@ def _shortened(text: str) -> str:
 
 
 def write_files(
-    result: DrillResult, number: int, earlier: Sequence[Summary], signer: Signer, *, stores_reached: bool
-) -> tuple[Summary, Files]:
+    result: DrillResult, number: int, earlier: Sequence[ReportSummary], signer: ReportSigner, *, stores_reached: bool
+) -> tuple[ReportSummary, Files]:
     """Produce the signed files of a drill's report, linked to the earlier reports, and its summary.
 
     ``earlier`` holds all known reports. ``stores_reached`` is False if the stores may have further ones.
     """
-    position = Position(
+    position = ChainPosition(
         number=number,
         name=report_name(number, result.id),
-        previous=tuple(Link(each.name, each.sha256) for each in chain_ends(earlier)),
+        previous=tuple(ChainLink(each.name, each.sha256) for each in chain_ends(earlier)),
         stores_reached=stores_reached,
         keys=tuple(each.fingerprint for each in signer.public_keys),
         trend=tuple(sorted(earlier, key=lambda each: each.began)[-_TREND_LENGTH:]),
@@ -367,4 +376,4 @@ def write_files(
     text = json.dumps(record, indent=2, ensure_ascii=False) + "\n"
     contents = {JSON: text.encode(errors="replace"), HTML: to_html(document).encode(), PDF: to_pdf(document)}
     files = signed_files(contents, signer)
-    return Summary.of_report(json.loads(files[JSON]), sha256(files[SUMS]).hexdigest()), files
+    return ReportSummary.of_report(json.loads(files[JSON]), sha256(files[SUMS]).hexdigest()), files

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
 
-from threefold.features.drill.reports.report_summary import Summary
+from threefold.features.drill.reports.report_summary import ReportSummary
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates
 
 _MAX_EARLY: Final = timedelta(hours=1)  # a daily timer does not fire at the same second each day
@@ -17,17 +17,17 @@ _RETRY_DAYS: Final = (1, 2, 4, 7)
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class DrillHistory:
     """The recent drills, as far as the schedule depends on them.
 
     ``passed`` is the newest passed drill. ``attempts`` holds the failed and stopped drills after it, oldest first.
     """
 
-    passed: Summary | None = None
-    attempts: tuple[Summary, ...] = ()
+    passed: ReportSummary | None = None
+    attempts: tuple[ReportSummary, ...] = ()
 
     @classmethod
-    def of(cls, summaries: Iterable[Summary]) -> History:
+    def of(cls, summaries: Iterable[ReportSummary]) -> DrillHistory:
         ordered = sorted(_without_postdated(summaries), key=lambda each: (each.began, each.number))
         last = max((index for index, each in enumerate(ordered) if each.outcome == "passed"), default=-1)
         return cls(ordered[last] if last >= 0 else None, tuple(ordered[last + 1 :]))
@@ -42,7 +42,7 @@ class History:
         return self.passed.rates if self.passed else DEFAULT_RATES
 
     @property
-    def failed(self) -> Summary | None:
+    def failed(self) -> ReportSummary | None:
         """The newest failed drill, unless one has passed since. A stopped drill proves nothing."""
         return next((each for each in reversed(self.attempts) if each.outcome == "failed"), None)
 
@@ -95,7 +95,7 @@ class DrillSchedule:
             return (overdue_at - passed_at).total_seconds()
         return 0.0 if overdue_at and now < overdue_at else (self.every + self._grace).total_seconds()
 
-    def due(self, history: History, now: datetime) -> Due:
+    def due(self, history: DrillHistory, now: datetime) -> Due:
         """A failed drill is repeated until one passes, after 1, 2 and 4 days, and then every week."""
         newest = history.attempts[-1] if history.attempts else history.passed
         if newest is not None and newest.began > now + _MAX_CLOCK_ERROR:
@@ -125,7 +125,7 @@ class DrillSchedule:
         return min(_MAX_GRACE, self.every / 4)
 
 
-def _without_postdated(summaries: Iterable[Summary]) -> list[Summary]:
+def _without_postdated(summaries: Iterable[ReportSummary]) -> list[ReportSummary]:
     """Leave out each report that is dated long after the newest one that follows it: its clock was ahead."""
     latest: dict[str, datetime] = {}  # by name: the date of the report that ends its chain
     plausible = []

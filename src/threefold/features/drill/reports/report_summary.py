@@ -19,7 +19,7 @@ _NAME: Final = re.compile(r"([0-9]{4,9})-([0-9]{8}T[0-9]{6}Z[A-Za-z0-9_-]*)")
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class ChainLink:
     """Names an earlier report. ``sha256``: of its file SHA256SUMS."""
 
     name: str
@@ -27,7 +27,7 @@ class Link:
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class ReportSummary:
     """The main facts of one drill report, and its place in the chain of reports.
 
     ``previous`` is empty for the first report, and has several links after a fork. ``key`` is the signing key's
@@ -37,7 +37,7 @@ class Summary:
 
     name: str
     sha256: str
-    previous: tuple[Link, ...]
+    previous: tuple[ChainLink, ...]
     key: str
     outcome: str
     began_at: str
@@ -59,14 +59,14 @@ class Summary:
         return datetime.fromisoformat(self.began_at)
 
     @classmethod
-    def of_report(cls, record: Mapping[str, Any], sha256: str) -> Summary:
+    def of_report(cls, record: Mapping[str, Any], sha256: str) -> ReportSummary:
         """Build the summary from the contents of report.json. Raises KeyError or TypeError if they are invalid."""
         drill = record["drill"]
         failure, point = drill["failure"], drill["recovery_point"]
         return cls(
             name=record["name"],
             sha256=sha256,
-            previous=tuple(Link(each["name"], each["sha256"]) for each in record["previous"]),
+            previous=tuple(ChainLink(each["name"], each["sha256"]) for each in record["previous"]),
             key=record["keys"][-1]["fingerprint"],
             outcome=drill["outcome"],
             began_at=drill["began_at"],
@@ -84,11 +84,11 @@ class Summary:
         return json.dumps(asdict(self)).encode()
 
     @classmethod
-    def decode(cls, body: bytes) -> Summary:
+    def decode(cls, body: bytes) -> ReportSummary:
         """Ignores the fields of later versions. Raises Damaged."""
         try:
             record = json.loads(body)
-            record["previous"] = tuple(Link(each["name"], each["sha256"]) for each in record["previous"])
+            record["previous"] = tuple(ChainLink(each["name"], each["sha256"]) for each in record["previous"])
             record["rates"] = rates_from(record.get("rates"))
             return cls(**{each.name: record[each.name] for each in fields(cls)})
         except (ValueError, KeyError, TypeError):
@@ -110,11 +110,11 @@ def drill_id_of(name: str) -> str:
     return name.partition("-")[2]
 
 
-def in_order(summaries: Iterable[Summary]) -> list[Summary]:
+def in_order(summaries: Iterable[ReportSummary]) -> list[ReportSummary]:
     return sorted(summaries, key=lambda each: (each.number, each.name))
 
 
-def chain_ends(summaries: Iterable[Summary]) -> list[Summary]:
+def chain_ends(summaries: Iterable[ReportSummary]) -> list[ReportSummary]:
     """The reports that no other one names. More than one means that the chain has forked."""
     ordered = in_order(summaries)
     named = {link.name for each in ordered for link in each.previous}

@@ -11,7 +11,7 @@ from typing import Final
 from threefold.features.drill.reports import chain
 from threefold.features.drill.reports.archive import ReportArchive, entries, is_report, read_report, report_folders
 from threefold.features.drill.reports.chain import Problem
-from threefold.features.drill.reports.report_summary import Summary, number_of
+from threefold.features.drill.reports.report_summary import ReportSummary, number_of
 from threefold.features.drill.reports.signed_files import FILE_NAMES, Examined, PublicKey, examine
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.output.words import plural
@@ -48,7 +48,7 @@ class Verification:
     compared: bool = False
 
     @property
-    def summaries(self) -> list[Summary]:
+    def summaries(self) -> list[ReportSummary]:
         return chain.authentic(self.reports)
 
     @property
@@ -171,7 +171,9 @@ async def compare_with_stores(found: Verification, archive: ReportArchive, *, si
         found.warnings.append(f"report {name} is not in the stores; `threefold drill list --fetch` stores it")
 
 
-async def _stored_problems(archive: ReportArchive, name: str, local: Summary | None, reported: bool) -> list[Problem]:
+async def _stored_problems(
+    archive: ReportArchive, name: str, local: ReportSummary | None, reported: bool
+) -> list[Problem]:
     try:
         _, stored = await archive.read_stored(name)
     except Damaged as error:

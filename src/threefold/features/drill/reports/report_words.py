@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from threefold.features.drill.reports.drill_schedule import History
-from threefold.features.drill.reports.report_summary import Summary
+from threefold.features.drill.reports.drill_schedule import DrillHistory
+from threefold.features.drill.reports.report_summary import ReportSummary
 from threefold.kernel.output.words import exact_duration, plural
 
 UNKNOWN: Final = "not measured"
@@ -34,20 +34,20 @@ def money(amount: float, currency: str) -> str:
     return f"less than 0.01 {currency}" if 0 < amount < 0.01 else f"{amount:,.2f} {currency}"
 
 
-def reservation(summary: Summary) -> str:
+def reservation(summary: ReportSummary) -> str:
     """Follows "passed": the deviations include all that could not be checked."""
     count = summary.deviations if summary.outcome == "passed" else 0
     return f", with {plural(count, 'deviation')}" if count else ""
 
 
-def newest_trend(summaries: Sequence[Summary]) -> str:
+def newest_trend(summaries: Sequence[ReportSummary]) -> str:
     """The `trend` of the newest passed drill."""
-    if (passed := History.of(summaries).passed) is None:
+    if (passed := DrillHistory.of(summaries).passed) is None:
         return ""
     return trend(passed.recovery_seconds, [each for each in summaries if each.began < passed.began])
 
 
-def trend(recovery_seconds: float | None, earlier: Sequence[Summary]) -> str:
+def trend(recovery_seconds: float | None, earlier: Sequence[ReportSummary]) -> str:
     """Compares a recovery time with that of the newest passed drill in ``earlier``. Empty if either is unknown."""
     before = next((each for each in reversed(earlier) if each.outcome == "passed"), None)
     if recovery_seconds is None or before is None or not before.recovery_seconds:

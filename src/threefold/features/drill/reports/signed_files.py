@@ -26,7 +26,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_der_public_key
 
-from threefold.features.drill.reports.report_summary import Summary
+from threefold.features.drill.reports.report_summary import ReportSummary
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 
@@ -78,7 +78,7 @@ def public_keys_in(text: str) -> list[PublicKey]:
     return found
 
 
-class Signer:
+class ReportSigner:
     """Signs the reports of one system.
 
     ``used``: the fingerprints of earlier reports' keys. A key file in which the newest of them is only prepared signs
@@ -147,14 +147,14 @@ class Examined:
     is not a trusted one, but endorsements lead to it.
     """
 
-    summary: Summary | None = None
+    summary: ReportSummary | None = None
     kind: str = ""
     problem: str = ""
     keys: tuple[str, ...] = ()
     endorsed: bool = False
 
 
-def signed_files(contents: Files, signer: Signer) -> dict[str, bytes]:
+def signed_files(contents: Files, signer: ReportSigner) -> dict[str, bytes]:
     sums = "".join(_line(name, contents[name]) for name in CONTENTS).encode()
     return {**contents, SUMS: sums, SIGNATURE: signer.sign(sums)}
 
@@ -178,7 +178,7 @@ def examine(files: Files, trusted: Sequence[PublicKey], *, follow_endorsements: 
         return Examined(kind="changed", problem=problem)
     try:
         record = json.loads(files[JSON])
-        summary = Summary.of_report(record, sha256(files[SUMS]).hexdigest())
+        summary = ReportSummary.of_report(record, sha256(files[SUMS]).hexdigest())
         keys = tuple(each["fingerprint"] for each in record["keys"])
     except _INVALID:
         return Examined(kind="foreign", problem=f"this version of Threefold cannot read its {JSON}")

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 
-from threefold.features.drill.reports.drill_schedule import History
-from threefold.features.drill.reports.report_summary import Summary, drill_id_of, number_of
+from threefold.features.drill.reports.drill_schedule import DrillHistory
+from threefold.features.drill.reports.report_summary import ReportSummary, drill_id_of, number_of
 from threefold.features.drill.reports.signed_files import Files, pack, unpack
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
@@ -21,7 +21,7 @@ from threefold.storage.stores.store import ObjectStore
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class ReportListing:
     """The names of the reports, and those that have a summary."""
 
     reports: frozenset[str]
@@ -39,15 +39,15 @@ class StoredReports:
         self._documents = StoredDocuments(stores, keyring, clock, "drills")
         self._clock = clock
 
-    async def listing(self) -> Listing:
+    async def listing(self) -> ReportListing:
         parts = [name.partition("/") for name in await self._documents.names()]
         reports, summaries = (
             frozenset(name for folder, _, name in parts if folder == wanted and number_of(name))
             for wanted in ("reports", "summaries")
         )
-        return Listing(reports, summaries)
+        return ReportListing(reports, summaries)
 
-    async def put(self, summary: Summary, files: Files) -> None:
+    async def put(self, summary: ReportSummary, files: Files) -> None:
         body = pack(files)
         if await self._documents.put(f"reports/{summary.name}", body) != body:
             raise Damaged(f"the stores have another report with the name {summary.name}")
@@ -57,11 +57,11 @@ class StoredReports:
         body = await self._documents.read(f"reports/{name}")
         return None if body is None else unpack(body)
 
-    async def summary(self, name: str) -> Summary | None:
+    async def summary(self, name: str) -> ReportSummary | None:
         body = await self._documents.read(f"summaries/{name}")
-        return None if body is None else Summary.decode(body)
+        return None if body is None else ReportSummary.decode(body)
 
-    async def history(self) -> History:
+    async def history(self) -> DrillHistory:
         """Reads the summaries from the newest back to a passed drill. A damaged one does not count as passed."""
         found = []
         names = sorted((await self.listing()).summaries, key=drill_id_of, reverse=True)
@@ -77,4 +77,4 @@ class StoredReports:
             found.append(summary)
             if summary.outcome == "passed":
                 break
-        return History.of(found)
+        return DrillHistory.of(found)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from threefold.features.failover.switching.files_agents import FilesAgents
-from threefold.features.standby.files_copy import CopyState, FilesCopy
+from threefold.features.standby.files_copy import FilesCopy, FilesCopyState
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -150,7 +150,7 @@ class SiteFiles:
                 raise FilesIncomplete(f"files {name}: {error.message}", hint=hint) from None
             if planned and copy.problems:
                 raise FilesLacking(f"files {name}: {copy.problems[0]}")
-        unstored = {each.standby for each in self._sets if each.copy and each.copy.state is CopyState.NOT_STORED}
+        unstored = {each.standby for each in self._sets if each.copy and each.copy.state is FilesCopyState.NOT_STORED}
         return {
             "files": [self._result(each) for each in self._sets],
             "agents": list(self.agents.programs),

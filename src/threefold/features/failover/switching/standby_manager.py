@@ -18,7 +18,7 @@ from threefold.features.standby.machine_fit import machine_faults
 from threefold.features.standby.position import StandbyPosition
 from threefold.features.standby.replay_watch import NotReplaying, RepeatsCopy, ReplayFails
 from threefold.features.standby.settings_follower import NewerSettings
-from threefold.features.standby.standby_promotion import Promotion
+from threefold.features.standby.standby_promotion import StandbyPromotion
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
@@ -275,7 +275,7 @@ class StandbyManager:
 
     # --- a switch to this site ---
 
-    async def ready(self) -> Promotion:
+    async def ready(self) -> StandbyPromotion:
         """Get the standby ready for a switch: restored, running, nearly up to date, and streaming from no server.
 
         Returns the object that completes and promotes the standby. Raises Unavailable or Refused.
@@ -335,7 +335,7 @@ class StandbyManager:
             await self._standby.runner.follow(None)
             self._following = None
 
-    async def promoted(self) -> Promotion:
+    async def promoted(self) -> StandbyPromotion:
         """Hand the files over to the application, and return the object that promotes the standby.
 
         Call it after ``promoting`` was decided. That object's `promote` starts the server if it is not running.

@@ -35,7 +35,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold.features.failover.switching.switch_steps import Step, Switch, Switches, check_order, decode, key_of
+from threefold.features.failover.switching.switch_steps import Switch, Switches, SwitchStep, check_order, decode, key_of
 from threefold.kernel.crypto.keys import Keyring, outdated_key_file
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.storage.quorum.announcements import find_announcement
@@ -241,7 +241,7 @@ def _read_new_switch(deciders: DecisionStores, number: int) -> Procedure[Switch 
 
 def _read_next_steps(deciders: DecisionStores, switch: Switch) -> Procedure[Switch]:
     """Return ``switch`` extended by the steps that were decided since it was read. Void keys are skipped."""
-    steps: list[Step] = list(switch.steps)
+    steps: list[SwitchStep] = list(switch.steps)
     k = switch.next_k
     while not Switch(switch.number, tuple(steps), k).concluded:
         verdict = yield from read_settled(deciders, key_of(switch.number, k))

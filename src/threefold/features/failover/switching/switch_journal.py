@@ -15,10 +15,10 @@ from typing import Any, Final, TypeVar
 from threefold.features.failover.switching.step_consensus import Decided, DecisionStores, Void, decide, read_switches
 from threefold.features.failover.switching.switch_steps import (
     Active,
-    Step,
     StepKind,
     Switch,
     Switches,
+    SwitchStep,
     encode,
     key_of,
     may_follow,
@@ -176,7 +176,7 @@ class SwitchJournal:
             raise Refused(f"switch {number} not found", hint="see `threefold status`")
         return found
 
-    async def _decide(self, number: int, k: int, step: Step) -> bool | None:
+    async def _decide(self, number: int, k: int, step: SwitchStep) -> bool | None:
         """Propose ``step`` under the key with index ``k`` of switch ``number``, and return whether it has won.
 
         Returns False if a competing step was decided there, and None if the key is void, so that the next key is
@@ -207,10 +207,10 @@ class SwitchJournal:
                 f"`threefold store replace {self._membership.leaving} --abandon`",
             ) from None
 
-    def _step(self, kind: StepKind, seconds: float, facts: Mapping[str, Any]) -> Step:
+    def _step(self, kind: StepKind, seconds: float, facts: Mapping[str, Any]) -> SwitchStep:
         """Build a step to propose, with this process as its author and the current time. Facts of None are omitted."""
         at = self._clock.now().isoformat(timespec="milliseconds")
-        made = Step(kind, self._by, at, round(seconds, 3), {})
+        made = SwitchStep(kind, self._by, at, round(seconds, 3), {})
         # Convert the facts to the types that JSON returns, so that the step compares equal to a stored one.
         return replace(made, facts={name: _json_value(value) for name, value in facts.items() if value is not None})
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.switching.switch_steps import Active, StepKind, Switch, is_automatic
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
@@ -84,8 +84,8 @@ class SwitchRequest:
     to: str
     active: Active
     planned: bool
-    target: AgentStatus | None
-    source: AgentStatus | None
+    target: SiteAgentStatus | None
+    source: SiteAgentStatus | None
     leader: LeaderStatus | None
     here: bool  # the target's data folder is on this machine
     without_files: bool = False
@@ -234,7 +234,7 @@ def copy_elsewhere(switch: Switch) -> Refused:
     )
 
 
-def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
+def _check_standby(request: SwitchRequest, target: SiteAgentStatus) -> None:
     """Refuse a planned switch if the target's standby is not ready, is far behind, or lacks software or files."""
     wait = "wait until `threefold status` shows that it follows"
     only_files = request.without_files and target.copy_why.startswith("files ")
@@ -257,7 +257,7 @@ def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
         )
 
 
-def bytes_behind(leader: LeaderStatus | None, agent: AgentStatus) -> int:
+def bytes_behind(leader: LeaderStatus | None, agent: SiteAgentStatus) -> int:
     """Return how many bytes of the settled log the agent's standby has yet to replay, or 0 if that is unknown."""
     if leader is None or not agent.position.get("replayed"):
         return 0

@@ -64,7 +64,7 @@ _ACTIVE: Final = frozenset({StepKind.PROMOTING, StepKind.SERVING, StepKind.PROTE
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class SwitchStep:
     """One decided step of a switch.
 
     ``by`` is its author, and ``at`` the author's wall-clock time, for display. ``seconds`` is the time since the order.
@@ -86,11 +86,11 @@ class Switch:
     """One switch: its decided steps, and the number of the key for the next one."""
 
     number: int
-    steps: tuple[Step, ...]
+    steps: tuple[SwitchStep, ...]
     next_k: int  # the index of the first key after the last decided step and any void keys
 
     @property
-    def order(self) -> Step:
+    def order(self) -> SwitchStep:
         """Return the first step, ``ordered``, whose facts say from where, to where and why the switch goes."""
         return self.steps[0]
 
@@ -110,11 +110,11 @@ class Switch:
         return bool(self.order.facts.get("planned"))
 
     @property
-    def last(self) -> Step:
+    def last(self) -> SwitchStep:
         """Return the newest decided step."""
         return self.steps[-1]
 
-    def step(self, kind: StepKind) -> Step | None:
+    def step(self, kind: StepKind) -> SwitchStep | None:
         """Return the decided step of this kind, or None if the switch has none."""
         return next((step for step in self.steps if step.kind == kind), None)
 
@@ -222,7 +222,7 @@ def may_follow(kind: StepKind | None) -> frozenset[StepKind]:
     return _FOLLOWS[kind]
 
 
-def check_order(steps: Sequence[Step]) -> None:
+def check_order(steps: Sequence[SwitchStep]) -> None:
     """Check that the steps of a switch are in a sequence that the procedure allows, and raise Damaged if not."""
     before: StepKind | None = None
     for step in steps:
@@ -237,21 +237,21 @@ def key_of(number: int, k: int) -> str:
     return f"{SWITCHES}/{number:08x}/{k:02x}"
 
 
-def encode(step: Step, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+def encode(step: SwitchStep, key: str, keyring: Keyring, nonce: bytes) -> bytes:
     """Encrypt a step as the body to store under ``key``, to which it is bound."""
     record = {"kind": step.kind.value, "by": step.by, "at": step.at, "seconds": step.seconds, "facts": step.facts}
     return _FORMAT.seal(record, key, keyring, nonce)
 
 
-def decode(body: bytes, key: str, keyring: Keyring) -> Step:
+def decode(body: bytes, key: str, keyring: Keyring) -> SwitchStep:
     """Decrypt the step that is stored under ``key``. Raises Damaged, also for a valid step of another key."""
     return _FORMAT.open(body, key, keyring, _step_from)
 
 
-def _step_from(record: Mapping[str, Any]) -> Step:
+def _step_from(record: Mapping[str, Any]) -> SwitchStep:
     """Build a step from its decrypted JSON record."""
     kind = StepKind(record["kind"])
-    return Step(kind, str(record["by"]), str(record["at"]), float(record["seconds"]), dict(record["facts"]))
+    return SwitchStep(kind, str(record["by"]), str(record["at"]), float(record["seconds"]), dict(record["facts"]))
 
 
 def agent_named(site: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from threefold.features.failover.agent_beacon import AgentStatus
+from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.switching.switch_request import SwitchRequest
 from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.kernel.output.words import duration
@@ -40,7 +40,7 @@ def acting_site(switch: Switch) -> str:
     return switch.source if switch.last.kind is StepKind.ORDERED and _stops_source(switch) else switch.target
 
 
-def why_waiting(switch: Switch, agent: AgentStatus | None) -> tuple[str, str]:
+def why_waiting(switch: Switch, agent: SiteAgentStatus | None) -> tuple[str, str]:
     """Explain to the operator what the switch is waiting for, and return the reason and a hint.
 
     ``agent`` is the status of the agent at `acting_site`, or None if that agent is silent.

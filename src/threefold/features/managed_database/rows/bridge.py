@@ -23,19 +23,21 @@ from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.pgoutput import RowChange, SentColumn, SentCommit, SentTable
-from threefold.features.managed_database.rows.slot_changes import Batch, ChangeTarget, peek, target_of
+from threefold.features.managed_database.rows.slot_changes import ChangeTarget, StatementBatch, peek, target_of
 from threefold.features.managed_database.schema import enums
 from threefold.features.managed_database.schema.columns import add_column
 from threefold.features.managed_database.schema.renames import rename_table
-from threefold.features.managed_database.source_session import Session, is_transient, on_copy, on_source
-from threefold.features.managed_database.table_catalog import Column, Table
+from threefold.features.managed_database.source_session import SourceSession, is_transient, on_copy, on_source
+from threefold.features.managed_database.table_catalog import CatalogColumn, CatalogTable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import identifier, literal
 
 _MIN_MESSAGES: Final = 5000  # a restart of the worker costs more than this many changes
 
 
-async def reshape(source: Session, copy: Session, config: SourceConfig, table: TrackedTable, sent: SentTable) -> bool:
+async def reshape(
+    source: SourceSession, copy: SourceSession, config: SourceConfig, table: TrackedTable, sent: SentTable
+) -> bool:
     """Give the copy's table the name and the columns that the stream describes, and return whether it differed.
 
     A statement that fails is skipped.
@@ -54,7 +56,7 @@ async def reshape(source: Session, copy: Session, config: SourceConfig, table: T
     return renamed or bool(statements)
 
 
-async def _type_name(source: Session, copy: Session, column: SentColumn) -> str:
+async def _type_name(source: SourceSession, copy: SourceSession, column: SentColumn) -> str:
     """Return the name of the type that a column of the stream gets on the copy.
 
     That is ``text`` for a type that the copy lacks, or that the source's catalog does not show.
@@ -66,7 +68,11 @@ async def _type_name(source: Session, copy: Session, column: SentColumn) -> str:
 
 
 def _statements(
-    root: str, local: Table, types: dict[str, str], known: dict[str, Column], source_numbers: dict[str, int]
+    root: str,
+    local: CatalogTable,
+    types: dict[str, str],
+    known: dict[str, CatalogColumn],
+    source_numbers: dict[str, int],
 ) -> Iterator[str]:
     """Yield the statements that add, rename and convert columns of the copy's table ``local`` to fit the stream.
 
@@ -125,7 +131,7 @@ async def apply_next(config: SourceConfig, database: str, slot: str, origin: str
         await copy.rows("SELECT pg_replication_origin_session_reset()")
 
 
-async def _confirm(source: Session, slot: str, position: Lsn) -> None:
+async def _confirm(source: SourceSession, slot: str, position: Lsn) -> None:
     """Advance the source's slot to ``position``, unless it is there already. Two stores must have the changes."""
     await source.rows(
         f"SELECT pg_replication_slot_advance(slot_name, '{position}') FROM pg_replication_slots "
@@ -140,7 +146,11 @@ class _Bridge:
     """
 
     def __init__(
-        self, source: Session, copy: Session, config: SourceConfig, tracked: dict[int, copy_state.TrackedTable]
+        self,
+        source: SourceSession,
+        copy: SourceSession,
+        config: SourceConfig,
+        tracked: dict[int, copy_state.TrackedTable],
     ) -> None:
         self._source = source
         self._copy = copy
@@ -148,7 +158,7 @@ class _Bridge:
         self._tracked = tracked
         self._targets: dict[int, ChangeTarget] = {}  # by the source's OID
         self._failed: set[int] = set()  # the later changes of these tables are kept too, in their order
-        self._batch = Batch()
+        self._batch = StatementBatch()
 
     async def add(self, message: SentTable | RowChange) -> None:
         """Take the stream's next message: queue a row's change, or alter a table to fit its new description."""

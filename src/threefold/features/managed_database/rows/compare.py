@@ -16,7 +16,7 @@ from typing import Final
 from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.pgoutput import RowChange, SentTable, Values
 from threefold.features.managed_database.rows.source_snapshot import SourceSnapshot, TableChanging, locked
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.features.managed_database.subscription import Subscription
 from threefold.kernel.output.sql_text import identifier
 
@@ -73,7 +73,7 @@ class Comparer:
     """Compares tables between a snapshot of the source and one of the copy. `comparing` creates it."""
 
     snapshot: SourceSnapshot
-    copy: Session
+    copy: SourceSession
     touched: defaultdict[int, _Touched]
 
     async def compare(self, table: TrackedTable) -> TableComparison:
@@ -97,7 +97,9 @@ class Comparer:
 
 
 @asynccontextmanager
-async def comparing(snapshot: SourceSnapshot, copy: Session, subscription: Subscription) -> AsyncIterator[Comparer]:
+async def comparing(
+    snapshot: SourceSnapshot, copy: SourceSession, subscription: Subscription
+) -> AsyncIterator[Comparer]:
     """Take a snapshot of the copy, find the rows that changed since the source's, and provide a `Comparer` for both.
 
     The subscription must have passed the source's snapshot.

@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
 from threefold.features.managed_database.rows.pgoutput import Decoder, Message, RowChange
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import identifier, literal
 
 
 async def peek(
-    source: Session, slot: str, publication: str, *, up_to: Lsn | None = None, limit: int = 0, table_oid: int = 0
+    source: SourceSession, slot: str, publication: str, *, up_to: Lsn | None = None, limit: int = 0, table_oid: int = 0
 ) -> AsyncIterator[Message]:
     """Yield the decoded messages of a slot's next transactions, without consuming them.
 
@@ -30,7 +30,7 @@ async def peek(
                 yield message
 
 
-async def has_commit(source: Session, slot: str, publication: str, end: Lsn) -> bool:
+async def has_commit(source: SourceSession, slot: str, publication: str, end: Lsn) -> bool:
     """Check whether the slot has a published transaction that ends exactly at the position ``end``."""
     query = f"SELECT true FROM {_messages(slot, publication, end, 0)} WHERE lsn = '{end}' AND substr(data, 1, 1) = 'C'"
     return bool(await source.value(query))
@@ -107,7 +107,7 @@ def _same_text(column: str, value: str | None) -> str:
     return f'num_nulls({name}) = 0 AND concat({name}) COLLATE "C" = {literal(value)}'
 
 
-async def target_of(copy: Session, oid: int) -> ChangeTarget:
+async def target_of(copy: SourceSession, oid: int) -> ChangeTarget:
     """Read from the copy's catalog what is needed to apply changes to the table with this OID."""
     keys = await copy.rows(
         "SELECT attname, format('OPERATOR(%s.=)', opcnamespace::regnamespace) FROM pg_index, "
@@ -120,7 +120,7 @@ async def target_of(copy: Session, oid: int) -> ChangeTarget:
     return ChangeTarget(name, dict(keys), [each.attname for each in always])
 
 
-class Batch:
+class StatementBatch:
     """Changes that are sent in one query."""
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.pgoutput import RowChange
 from threefold.features.managed_database.rows.slot_changes import peek
-from threefold.features.managed_database.source_session import Session, on_source, yielding
+from threefold.features.managed_database.source_session import SourceSession, on_source, yielding
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
@@ -39,8 +39,8 @@ class TableChanging(Exception):
 class SourceSnapshot:
     """An open snapshot of the source, with the temporary ``slot`` that has every change after it."""
 
-    session: Session  # sees the snapshot
-    current: Session  # sees the present
+    session: SourceSession  # sees the snapshot
+    current: SourceSession  # sees the present
     config: SourceConfig
     slot: str
     clock: Clock
@@ -57,7 +57,7 @@ class SourceSnapshot:
                     yield message
 
     @asynccontextmanager
-    async def reading(self, table: TrackedTable) -> AsyncIterator[table_catalog.Table]:
+    async def reading(self, table: TrackedTable) -> AsyncIterator[table_catalog.CatalogTable]:
         """Lock a table of the source for reading it in the snapshot, and provide its description.
 
         Raises TableChanging unless it is still the table that the copy knows, and if a migration cancels the read by
@@ -74,7 +74,7 @@ class SourceSnapshot:
 
 
 @asynccontextmanager
-async def locked(session: Session, name: str, oid: int) -> AsyncIterator[None]:
+async def locked(session: SourceSession, name: str, oid: int) -> AsyncIterator[None]:
     """Lock a table for reading it within a snapshot, and release the lock at the end of the block.
 
     Raises TableChanging if a migration interferes, or if the table was truncated or rewritten since the snapshot, in
@@ -93,7 +93,7 @@ async def locked(session: Session, name: str, oid: int) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def source_snapshot(current: Session, config: SourceConfig, clock: Clock) -> AsyncIterator[SourceSnapshot]:
+async def source_snapshot(current: SourceSession, config: SourceConfig, clock: Clock) -> AsyncIterator[SourceSnapshot]:
     """Open a snapshot of the source together with a temporary slot that begins exactly there.
 
     Both end with the block. ``current`` is another session on the source, which sees the present.
@@ -105,7 +105,7 @@ async def source_snapshot(current: Session, config: SourceConfig, clock: Clock) 
         yield SourceSnapshot(session, current, config, slot, clock)
 
 
-async def create_slot(source: Session, statement: str) -> None:
+async def create_slot(source: SourceSession, statement: str) -> None:
     """Run a statement that creates a slot on the source, with a longer lock_timeout than other statements have.
 
     The creation waits for the transactions that are writing, and blocks none. Raises Unavailable if a wait exceeds 30

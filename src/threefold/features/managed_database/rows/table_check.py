@@ -19,9 +19,9 @@ from threefold.features.managed_database import copy_state
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.compare import TableComparison, comparing
-from threefold.features.managed_database.rows.slot_changes import Batch, ChangeTarget, target_of
+from threefold.features.managed_database.rows.slot_changes import ChangeTarget, StatementBatch, target_of
 from threefold.features.managed_database.rows.source_snapshot import SourceSnapshot, TableChanging, source_snapshot
-from threefold.features.managed_database.source_session import Session, is_transient, message_of
+from threefold.features.managed_database.source_session import SourceSession, is_transient, message_of
 from threefold.features.managed_database.subscription import Subscription, catch_up, slot_status
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.progress import Progress
@@ -48,7 +48,7 @@ _SNAPSHOT_USE_S: Final = 10.0  # after this time, no further table begins
 
 async def load_table(
     snapshot: SourceSnapshot,
-    copy: Session,
+    copy: SourceSession,
     subscription: Subscription,
     table: TrackedTable,
     advance: Callable[[int], None],
@@ -83,7 +83,7 @@ async def load_table(
         await copy_state.mark_equal(copy, table)
 
 
-async def _transfer(source: Session, query: str, copy: Session, advance: Callable[[int], None]) -> None:
+async def _transfer(source: SourceSession, query: str, copy: SourceSession, advance: Callable[[int], None]) -> None:
     """Copy the rows of a query on the source into the temporary table on the copy, and report the bytes."""
     async with (
         copy.cursor().copy(f"COPY {_STAGE} FROM STDIN".encode()) as writer,
@@ -103,7 +103,7 @@ async def _transfer(source: Session, query: str, copy: Session, advance: Callabl
 
 async def _replay(
     snapshot: SourceSnapshot,
-    copy: Session,
+    copy: SourceSession,
     subscription: Subscription,
     table: TrackedTable,
     stage: ChangeTarget,
@@ -113,7 +113,7 @@ async def _replay(
 
     Raises TableChanging if a change has other ``columns``, or cannot be applied.
     """
-    batch, failed = Batch(), False
+    batch, failed = StatementBatch(), False
     async for change in snapshot.changes(await subscription.position(), table.source_oid):
         failed = failed or change.table.column_names != columns
         if not failed and batch.add(change):
@@ -122,7 +122,7 @@ async def _replay(
         raise TableChanging
 
 
-async def _replace_rows(copy: Session, name: str, columns: str) -> None:
+async def _replace_rows(copy: SourceSession, name: str, columns: str) -> None:
     """Give the table ``name`` exactly the rows of the temporary table.
 
     Only the rows that differ are deleted and inserted, unless the table has less than half the size: then all are.
@@ -156,8 +156,8 @@ class TableCheck:
     their OIDs on the copy.
     """
 
-    source: Session
-    copy: Session
+    source: SourceSession
+    copy: SourceSession
     config: SourceConfig
     slot: str
     clock: Clock

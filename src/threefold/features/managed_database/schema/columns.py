@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from threefold.features.managed_database.table_catalog import Column, Table
+from threefold.features.managed_database.table_catalog import CatalogColumn, CatalogTable
 from threefold.kernel.output.sql_text import identifier, literal
 
 
@@ -24,14 +24,14 @@ def add_column(table: str, name: str, type_name: str, missing: str | None, colla
     return f"{add} DEFAULT {value}; ALTER TABLE {table} ALTER {identifier(name)} DROP DEFAULT"
 
 
-def column_changes(have: Table, want: Table, expressions: Mapping[str, str]) -> Iterator[list[str]]:
+def column_changes(have: CatalogTable, want: CatalogTable, expressions: Mapping[str, str]) -> Iterator[list[str]]:
     """Yield the steps that give the copy's table ``have`` the columns of the source's table ``want``, in their order.
 
     Each step is a list of alternative statements, the best first. ``expressions`` has those of the generated columns.
     """
     alter = f"ALTER TABLE {want.name}"
     wanted = {each.name: each for each in want.columns}
-    kept: dict[str, Column] = {}
+    kept: dict[str, CatalogColumn] = {}
     for column in reversed(have.columns):
         other = wanted.get(column.name)
         if column.inherited or (other and other.generated in {"", column.generated}):
@@ -54,7 +54,7 @@ def column_changes(have: Table, want: Table, expressions: Mapping[str, str]) -> 
         yield [_append(want.name, column, expressions, exists=local is not None)]
 
 
-def _append(table: str, column: Column, expressions: Mapping[str, str], *, exists: bool) -> str:
+def _append(table: str, column: CatalogColumn, expressions: Mapping[str, str], *, exists: bool) -> str:
     """Return the SQL that adds a column at the end of a table, or moves it there if it ``exists``.
 
     ``SELECT *`` and an INSERT without names depend on the order of the columns.
@@ -73,7 +73,7 @@ def _append(table: str, column: Column, expressions: Mapping[str, str], *, exist
     )
 
 
-def _conversions(table: str, column: Column) -> list[str]:
+def _conversions(table: str, column: CatalogColumn) -> list[str]:
     """Return alternative statements that change a column's type, from the one that keeps most to the last resort.
 
     The source's USING expression is unknown. Values without a cast are removed until the table is loaded; the last

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.output.sql_text import identifier, literal, setting_list
 
 _MARK: Final = "copied by threefold source"
@@ -41,12 +41,12 @@ WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_da
 ORDER BY setdatabase"""
 
 
-async def read(session: Session) -> dict[str, Any]:
+async def read(session: SourceSession) -> dict[str, Any]:
     """Return a server's roles by name, each as a row of `_ROLES`, without PostgreSQL's predefined ones."""
     return {row.name: row for row in await session.rows(_ROLES)}
 
 
-async def update(source: Session, copy: Session, config: SourceConfig) -> None:
+async def update(source: SourceSession, copy: SourceSession, config: SourceConfig) -> None:
     """Give the copy's server the source's roles with their options, memberships and settings, in one transaction.
 
     A copied role that the source has dropped stays, but loses its login.
@@ -71,7 +71,7 @@ async def update(source: Session, copy: Session, config: SourceConfig) -> None:
         await set_passwords(copy, config)
 
 
-async def set_passwords(copy: Session, config: SourceConfig) -> list[str]:
+async def set_passwords(copy: SourceSession, config: SourceConfig) -> list[str]:
     """Give the roles on the copy's server their passwords from the settings, and return the names of those roles.
 
     Only a SCRAM verifier is sent. A role that is a superuser or may replicate keeps its password.
@@ -84,7 +84,9 @@ async def set_passwords(copy: Session, config: SourceConfig) -> list[str]:
     return names
 
 
-async def _update_memberships(source: Session, copy: Session, managed: set[str], withheld: set[str]) -> None:
+async def _update_memberships(
+    source: SourceSession, copy: SourceSession, managed: set[str], withheld: set[str]
+) -> None:
     """Grant and revoke roles so that the ``managed`` ones have the source's memberships, except in ``withheld``."""
     want, have = [
         {row for row in await session.rows(_MEMBERSHIPS) if row.member in managed and row.role not in withheld}
@@ -97,7 +99,7 @@ async def _update_memberships(source: Session, copy: Session, managed: set[str],
         await copy.attempt(f"GRANT {identifier(row.role)} TO {identifier(row.member)}{options}")
 
 
-async def _update_settings(source: Session, copy: Session, managed: set[str]) -> None:
+async def _update_settings(source: SourceSession, copy: SourceSession, managed: set[str]) -> None:
     """Give the ``managed`` roles the settings that they have on the source, for the copy's database only.
 
     The name "" selects the settings of the database itself.

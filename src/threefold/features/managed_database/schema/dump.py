@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.managed_database.config import STATE_SCHEMA, SourceConfig
-from threefold.features.managed_database.source_session import APPLICATION, Session, yielding
+from threefold.features.managed_database.source_session import APPLICATION, SourceSession, yielding
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.sql_text import identifier
 from threefold.postgres.conninfo import checked_conninfo
@@ -129,7 +129,7 @@ def _entry(reader: _Reader, minor: int, offset_size: int) -> DumpEntry:
 
 
 async def dump_source(
-    source: Session, pg_dump: Path, config: SourceConfig, unreadable: Iterable[str]
+    source: SourceSession, pg_dump: Path, config: SourceConfig, unreadable: Iterable[str]
 ) -> list[DumpEntry]:
     """Return the objects of the source's schema, without the ``unreadable`` tables. Raises Unavailable.
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.output.sql_text import literal
 
 
-async def read(session: Session, config: SourceConfig) -> dict[str, list[str]]:
+async def read(session: SourceSession, config: SourceConfig) -> dict[str, list[str]]:
     """Return the labels of each enum in the copied schemas, in their order, by the name of the type."""
     return dict(
         await session.rows(
@@ -19,7 +19,7 @@ async def read(session: Session, config: SourceConfig) -> dict[str, list[str]]:
     )
 
 
-async def update(copy: Session, config: SourceConfig, wanted: dict[str, list[str]]) -> None:
+async def update(copy: SourceSession, config: SourceConfig, wanted: dict[str, list[str]]) -> None:
     """Add and rename labels of the copy's enums, so that they have the ``wanted`` ones where that suffices.
 
     Call it outside a transaction: a new label can be used only after its commit.

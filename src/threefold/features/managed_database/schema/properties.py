@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from importlib.resources import files
 
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.source_session import Session
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.output.sql_text import literal
 
 
@@ -29,7 +29,7 @@ class Property:
 
 
 async def read(
-    session: Session, config: SourceConfig, database: str, omitted: Iterable[int] = ()
+    session: SourceSession, config: SourceConfig, database: str, omitted: Iterable[int] = ()
 ) -> dict[str, Property]:
     """Read the properties of all objects in the copied schemas of the session's database, by their keys.
 

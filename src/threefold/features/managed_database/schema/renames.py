@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.source_session import Session
-from threefold.features.managed_database.table_catalog import Table
+from threefold.features.managed_database.source_session import SourceSession
+from threefold.features.managed_database.table_catalog import CatalogTable
 from threefold.kernel.output.sql_text import identifier, literal
 
 
@@ -14,7 +14,7 @@ def spare_name(number: int) -> str:
     return f"threefold_replaced_{number}"
 
 
-async def rename_all(copy: Session, config: SourceConfig, source_tables: list[Table]) -> None:
+async def rename_all(copy: SourceSession, config: SourceConfig, source_tables: list[CatalogTable]) -> None:
     """Give the copy's tables and columns the names that they have on the source, in one transaction.
 
     A table that the source has dropped gets a spare name if another table has taken its own.
@@ -33,7 +33,7 @@ async def rename_all(copy: Session, config: SourceConfig, source_tables: list[Ta
                 await rename_table(copy, have.oid, have.schema, spare_name(have.oid))
 
 
-async def rename_table(copy: Session, oid: int, schema: str, name: str) -> bool:
+async def rename_table(copy: SourceSession, oid: int, schema: str, name: str) -> bool:
     """Give the copy's table with this OID a schema and a name, and return whether it had another name.
 
     A table that has that name already gets a spare one.
@@ -50,7 +50,9 @@ async def rename_table(copy: Session, oid: int, schema: str, name: str) -> bool:
     return True
 
 
-async def _rename_columns(copy: Session, have: Table, want: Table, source_numbers: dict[str, int]) -> None:
+async def _rename_columns(
+    copy: SourceSession, have: CatalogTable, want: CatalogTable, source_numbers: dict[str, int]
+) -> None:
     """Give the columns of the copy's table ``have`` their names in the source's table ``want``.
 
     ``source_numbers`` maps the copy's column numbers to the source's. It takes two steps, because columns may have

@@ -17,8 +17,8 @@ from threefold.features.managed_database.schema.columns import column_changes
 from threefold.features.managed_database.schema.dump import DumpEntry
 from threefold.features.managed_database.schema.properties import Property
 from threefold.features.managed_database.schema.renames import spare_name
-from threefold.features.managed_database.source_session import Session
-from threefold.features.managed_database.table_catalog import Table
+from threefold.features.managed_database.source_session import SourceSession
+from threefold.features.managed_database.table_catalog import CatalogTable
 
 _IN_PLACE: Final = {"TABLE", "SEQUENCE", "SCHEMA"}
 _ROUTINES: Final = {"FUNCTION", "PROCEDURE", "AGGREGATE"}
@@ -34,7 +34,7 @@ class SourceSchema:
 
     fingerprint: str
     entries: list[DumpEntry]
-    tables: list[Table]
+    tables: list[CatalogTable]
     properties: dict[str, Property]
     enums: dict[str, list[str]]
     expressions: dict[int, dict[str, str]]  # of the generated columns, by table
@@ -74,7 +74,12 @@ class SchemaPass:
     """
 
     def __init__(
-        self, copy: Session, config: SourceConfig, want: SourceSchema, have: list[DumpEntry], equivalents: Equivalents
+        self,
+        copy: SourceSession,
+        config: SourceConfig,
+        want: SourceSchema,
+        have: list[DumpEntry],
+        equivalents: Equivalents,
     ) -> None:
         self._copy = copy
         self._config = config
@@ -141,7 +146,7 @@ class SchemaPass:
             elif entry.kind == "TABLE" and have.oid in local and entry.oid in tables:
                 await self._alter_table(have, local[have.oid], tables[entry.oid])
 
-    async def _alter_table(self, entry: DumpEntry, have: Table, want: Table) -> None:
+    async def _alter_table(self, entry: DumpEntry, have: CatalogTable, want: CatalogTable) -> None:
         """Give a table of the copy the source's columns, and mark it as pending if any has changed.
 
         If a change of a type fails, the dependent objects are dropped, and the alternatives are tried in their order.

@@ -17,8 +17,8 @@ from threefold.features.managed_database.schema import enums, properties
 from threefold.features.managed_database.schema.dump import dump_copy, dump_source
 from threefold.features.managed_database.schema.renames import rename_all
 from threefold.features.managed_database.schema.schema_pass import Equivalents, SchemaPass, SourceSchema
-from threefold.features.managed_database.source_session import Session
-from threefold.features.managed_database.table_catalog import Table
+from threefold.features.managed_database.source_session import SourceSession
+from threefold.features.managed_database.table_catalog import CatalogTable
 from threefold.kernel.output.sql_text import literal
 from threefold.kernel.report import Report
 
@@ -40,8 +40,8 @@ class SchemaFailure(NamedTuple):
 class SchemaSync:
     """Reads the source's schema, and applies it to one database of the copy's server."""
 
-    source: Session
-    copy: Session
+    source: SourceSession
+    copy: SourceSession
     config: SourceConfig
     pg_dump: Path
     report: Report
@@ -98,7 +98,7 @@ class SchemaSync:
             await copy_state.update(self.copy, equivalents=equivalents.stored)
         return schema_pass
 
-    async def _track(self, tables: list[Table], copied: set[int]) -> None:
+    async def _track(self, tables: list[CatalogTable], copied: set[int]) -> None:
         """Record in the copy's state which of its tables belongs to which of the source's ``tables``.
 
         The records and the unapplied changes of tables that are gone are deleted.
@@ -113,7 +113,9 @@ class SchemaSync:
         await self.copy.rows(";".join(statements))
 
 
-def _tracking(table: Table, local: Table, before: copy_state.TrackedTable | None, *, copied: bool) -> list[str]:
+def _tracking(
+    table: CatalogTable, local: CatalogTable, before: copy_state.TrackedTable | None, *, copied: bool
+) -> list[str]:
     """Return the statement that records a source's table with its ``local`` one, or none if the record is unchanged.
 
     A table that is new, or newly copied, has to be loaded. One that a migration may have changed has to be compared.
@@ -141,7 +143,7 @@ def _tracking(table: Table, local: Table, before: copy_state.TrackedTable | None
     ]
 
 
-async def omitted_extensions(source: Session, copy: Session, config: SourceConfig) -> list[str]:
+async def omitted_extensions(source: SourceSession, copy: SourceSession, config: SourceConfig) -> list[str]:
     """Return the source's extensions that the copy does not get: its server lacks them, or they are excluded."""
     available = {name for (name,) in await copy.rows("SELECT name FROM pg_available_extensions")}
     available -= set(config.exclude_extensions)

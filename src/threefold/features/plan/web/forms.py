@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.features.plan.call_rules import CallOrder
-from threefold.features.plan.incident_timeline import Entry, Ids, Incident
+from threefold.features.plan.incident_timeline import Ids, Incident, IncidentEntry
 from threefold.kernel.errors import BadInput
 
 MAX_TEXT: Final = 10_000
@@ -23,7 +23,7 @@ _CONTROL: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 Fields = Mapping[str, str]
 
 
-def opening(fields: Fields, scenarios: Mapping[str, str], ids: Ids, now: datetime) -> Entry:
+def opening(fields: Fields, scenarios: Mapping[str, str], ids: Ids, now: datetime) -> IncidentEntry:
     """Turn a submitted form into the timeline entry that opens a new incident. Raises BadInput."""
     title, scenario = _line(fields, "title", "the title", MAX_TITLE), fields.get("scenario", "")
     if scenario not in scenarios:
@@ -31,10 +31,10 @@ def opening(fields: Fields, scenarios: Mapping[str, str], ids: Ids, now: datetim
     author, text = author_of(fields), _text(fields)
     incident = ids.of("form", _token(fields), title, scenario, text, author)
     data = {"title": title, "scenario": scenario, "began_at": now.isoformat()}
-    return Entry(ids.of("opened", incident), incident, now, "opened", text or title, author, data)
+    return IncidentEntry(ids.of("opened", incident), incident, now, "opened", text or title, author, data)
 
 
-def entry(fields: Fields, incident: Incident, ids: Ids, now: datetime) -> Entry:
+def entry(fields: Fields, incident: Incident, ids: Ids, now: datetime) -> IncidentEntry:
     """A note, a decision, or the end of the incident. Raises BadInput."""
     kind, text, author = fields.get("kind", ""), _text(fields), author_of(fields)
     if kind not in _KINDS:
@@ -42,7 +42,7 @@ def entry(fields: Fields, incident: Incident, ids: Ids, now: datetime) -> Entry:
     if not text and kind != "resolved":
         raise BadInput("the text is required", hint="write what has happened or what was decided")
     id_ = ids.of("form", _token(fields), kind, text, author)
-    return Entry(id_, incident.id, now, kind, text or "The incident is resolved.", author)
+    return IncidentEntry(id_, incident.id, now, kind, text or "The incident is resolved.", author)
 
 
 def call_order(fields: Fields, incident: Incident, ids: Ids) -> CallOrder:

@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 
 from threefold.features.calls.switch_record import CallStatus
 from threefold.features.plan import plan_documents
-from threefold.features.plan.incident_timeline import Entry
+from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.plan_copies import PlanCopy
 from threefold.features.plan.plan_overview import Overview
 from threefold.features.plan.site import PlanSite
@@ -111,7 +111,7 @@ async def _move_calls(visit: PlanVisit) -> Response:
     return visit.redirect(f"/incidents/{incident.id}#calls", forms.author_of(fields))
 
 
-async def _save(visit: PlanVisit, entry: Entry) -> Response:
+async def _save(visit: PlanVisit, entry: IncidentEntry) -> Response:
     """The answer follows only when two stores have the entry."""
     try:
         async with asyncio.timeout(_SAVE_TIMEOUT_S):

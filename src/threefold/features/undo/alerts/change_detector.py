@@ -19,7 +19,7 @@ from threefold.postgres.wal.heap_counts import ChangeCounter, CountedTransaction
 _MAX_NEW_NAMES: Final = 200_000  # all names are read again after so many: temporary tables add them without end
 
 
-class MassChange(NamedTuple):
+class DetectedChange(NamedTuple):
     """A transaction that deserves an alert, with the rule that it breaks and the LSN of its commit."""
 
     change: ChangeSummary
@@ -50,7 +50,7 @@ class MassChangeDetector:
         """Count the open transactions again in the next `scan`. Required after an error and after a fork."""
         self._counter = None
 
-    async def scan(self, scanner: LogScanner, position: int) -> AsyncGenerator[tuple[int, list[MassChange]], None]:
+    async def scan(self, scanner: LogScanner, position: int) -> AsyncGenerator[tuple[int, list[DetectedChange]], None]:
         """Check the commits from ``position`` on. Yields the next position, and the mass changes before it."""
         if self._names.size() > self._max_names:
             await self._read_all_names()
@@ -83,7 +83,7 @@ class MassChangeDetector:
 
     async def _judge(
         self, scanner: LogScanner, counter: ChangeCounter, transaction: CountedTransaction
-    ) -> MassChange | None:
+    ) -> DetectedChange | None:
         """Apply the alert rules to one counted transaction, and return its mass change, or None if it is ordinary.
 
         If it would cause an alert with unknown tables, the log is first searched for their names.
@@ -100,4 +100,4 @@ class MassChangeDetector:
         names.assign_roles(transaction, None, final=True)
         counts = names.counts(transaction, counter)
         rule = self._rules.broken_by(counts.tables, database.sizes)
-        return MassChange(names.summary(transaction, counts), rule, transaction.start) if rule else None
+        return DetectedChange(names.summary(transaction, counts), rule, transaction.start) if rule else None

@@ -16,7 +16,7 @@ from typing import Final
 
 from threefold.features.undo.alerts.alert_rules import AlertRules, describe_change
 from threefold.features.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
-from threefold.features.undo.alerts.change_detector import MassChange, MassChangeDetector
+from threefold.features.undo.alerts.change_detector import DetectedChange, MassChangeDetector
 from threefold.features.undo.alerts.log_follower import LogFollower, PrimaryEnd
 from threefold.features.undo.audit_trail import audit_marks
 from threefold.features.undo.log.scanner import LogScanner
@@ -241,7 +241,7 @@ class _Watcher:
                         self._raise(replace(alert, summary=alert.summary + _NO_UNDO, command=""))
                 self._state.position = position
 
-    async def _follows_snapshot(self, found: MassChange, extent: LogExtent) -> bool:
+    async def _follows_snapshot(self, found: DetectedChange, extent: LogExtent) -> bool:
         """Decide whether a snapshot precedes a change, as its undo needs. Raises Unavailable."""
         place = (extent.part, extent.timeline)
         if self._undoable_in != place:
@@ -269,7 +269,7 @@ class _Watcher:
             self._detector.restart()
         state.part, state.timeline = extent.part, extent.timeline
 
-    def _alert(self, found: MassChange, extent: LogExtent, *, newest: bool) -> Alert:
+    def _alert(self, found: DetectedChange, extent: LogExtent, *, newest: bool) -> Alert:
         """Build the alert for a mass change, with the command that previews its undo.
 
         An alert in an earlier part has no command, because its transaction's id may be another one's in the newest

@@ -16,7 +16,7 @@ from typing import Final
 from threefold.features.undo.log.file_names import FileNames, NamedCounts, name_counts
 from threefold.features.undo.log.scanner import WINDOW_BYTES, LogScanner, full_xid
 from threefold.features.undo.records_results import ChangeSummary
-from threefold.features.undo.undo_session import LiveDatabase, Session
+from threefold.features.undo.undo_session import LiveDatabase, UndoSession
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap import to_datetime
@@ -146,7 +146,7 @@ class ServerNames:
         else:
             self.unreadable.pop(name, None)
 
-    async def _read_catalog(self, live: LiveDatabase, session: Session, oid: int) -> None:
+    async def _read_catalog(self, live: LiveDatabase, session: UndoSession, oid: int) -> None:
         """Read the schemas and relations of the session's database, whose OID is ``oid``, into the known names."""
         await session.configure(_SETTINGS)
         schemas = dict(await session.rows("SELECT oid, nspname FROM pg_namespace"))

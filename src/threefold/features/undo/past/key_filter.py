@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 from uuid import UUID
 
-from threefold.features.undo.tables import INTEGERS, TEXTS, Column
+from threefold.features.undo.tables import INTEGERS, TEXTS, UserColumn
 from threefold.postgres.wal.heap import INSERT, HeapDecoder
 from threefold.postgres.wal.heap_events import RowEvent
 from threefold.postgres.wal.layout import PAGE_BYTES
@@ -25,7 +25,7 @@ class KeyFilter:
     ``same_order`` says that the rows are stored in the order of these columns. A partition may have another order.
     """
 
-    def __init__(self, key: Mapping[Column, str], *, same_order: bool) -> None:
+    def __init__(self, key: Mapping[UserColumn, str], *, same_order: bool) -> None:
         """Convert the text of each column in ``key`` to the bytes to look for in WAL records."""
         self._parts = [_stored(column, value) for column, value in key.items()]
         self._prefix = _leading_bytes(key) if same_order else b""
@@ -68,7 +68,7 @@ class KeyFilter:
         return record[start + record[start + _TUPLE_HEADER - 1] : end]
 
 
-def _stored(column: Column, value: str) -> bytes:
+def _stored(column: UserColumn, value: str) -> bytes:
     """Return bytes that every stored row with this value contains, or b"" if the stored form is unknown."""
     with suppress(ValueError, OverflowError):
         if column.type in INTEGERS:
@@ -80,7 +80,7 @@ def _stored(column: Column, value: str) -> bytes:
     return b""
 
 
-def _leading_bytes(key: Mapping[Column, str]) -> bytes:
+def _leading_bytes(key: Mapping[UserColumn, str]) -> bytes:
     """Return the bytes with which the row's values begin, as far as the first columns are integers of the key."""
     prefix = b""
     for number, column in enumerate(sorted(key, key=lambda each: each.number), start=1):

@@ -27,7 +27,7 @@ from threefold.features.undo.images import WHOLE_RECOVERY_HINT
 from threefold.features.undo.past.partial_copy import LARGE_OBJECTS, files_to_leave_out
 from threefold.features.undo.past.past_folders import WORK_DIR_HINT
 from threefold.features.undo.tables import NotFetched
-from threefold.features.undo.undo_session import Session, error_text
+from threefold.features.undo.undo_session import UndoSession, error_text
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -207,7 +207,7 @@ class SortOrderGuard:
     _reader: CollationReader = field(default_factory=CollationReader)
     _noted: bool = False
 
-    async def restrict(self, session: Session) -> None:
+    async def restrict(self, session: UndoSession) -> None:
         """Switch the indexes off in this session, if a collation of its database may behave differently here."""
 
         async def rows(query: str) -> list[dict[str, Any]]:
@@ -256,7 +256,7 @@ class SnapshotPending(Unavailable, kind="Unavailable"):
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class PastLogin:
     """How to log in to the past copy of a live database.
 
     ``roles`` are the live server's superusers, which are tried in turn, because the writing role may be newer than the
@@ -287,7 +287,7 @@ class PastCopy:
         history = parse_history(log.extent.timeline, log.extent.history_files.get(log.extent.timeline))
         self._wal = PastWal(folder.data / "pg_wal", log.extent.segment_size, history, self._server.account, plan.start)
         self._limits = {"max_connections": str(_MIN_CONNECTIONS)}
-        self._monitor: Session | None = None
+        self._monitor: UndoSession | None = None
         self._order: SortOrderGuard | None = None
         self._invalid_pages = InvalidPages(self._server.log_file)
 
@@ -360,7 +360,7 @@ class PastCopy:
             for name, value in read_limits(self.folder.data).items()
         }
 
-    async def advance(self, position: int, login: Login, progress: Progress | None = None) -> None:
+    async def advance(self, position: int, login: PastLogin, progress: Progress | None = None) -> None:
         """Replay all records before ``position``, which is the start or the end of a record."""
         progress = progress or NoProgress()
         progress.step("fetch-wal", "fetching the log", total=position - self.position)
@@ -373,7 +373,7 @@ class PastCopy:
         await self._wait_for(position - header if position % PAGE_BYTES == header else position, login)
         await asyncio.to_thread(self._invalid_pages.check, lambda _, number: number in self.left_out)
 
-    async def _wait_for(self, end: int, login: Login) -> None:
+    async def _wait_for(self, end: int, login: PastLogin) -> None:
         """Wait until the copy has replayed the log up to ``end``, and restart it if it needs higher limits.
 
         Raises Unavailable if the server ends or makes no progress, and SnapshotPending if it cannot open at this
@@ -398,7 +398,7 @@ class PastCopy:
         cause = self._server.log_tail() or "its replay makes no progress"
         return Unavailable(f"the past copy has failed: {cause}", hint=WHOLE_RECOVERY_HINT)
 
-    async def _replayed(self, login: Login, log: ReplayLog) -> int:
+    async def _replayed(self, login: PastLogin, log: ReplayLog) -> int:
         """Ask the copy up to which LSN it has replayed, and return 0 while it cannot be asked.
 
         The role or the database for the connection may be later in the log. So a failed login is raised only once
@@ -419,7 +419,7 @@ class PastCopy:
             return 0
 
     @asynccontextmanager
-    async def session(self, login: Login) -> AsyncIterator[Session]:
+    async def session(self, login: PastLogin) -> AsyncIterator[UndoSession]:
         """Open a session with the past of the database that ``login`` names, at the copy's present position.
 
         Raises NotFound if the database did not exist there, and NotFetched if the copy lacks a file that is needed. A
@@ -446,7 +446,7 @@ class PastCopy:
         except psycopg.Error as error:
             raise Unavailable(f"cannot read the past copy: {error_text(error)}", hint=WHOLE_RECOVERY_HINT) from error
 
-    async def _connect(self, login: Login, *databases: str) -> Session:
+    async def _connect(self, login: PastLogin, *databases: str) -> UndoSession:
         """Connect to the first of these ``databases`` that admits one of the login's roles. Raises Unavailable."""
         options = _SESSION + (_SESSION_SINCE_17 if self._server.binaries.major >= 17 else "")
         where = {"host": str(self.folder.data), "hostaddr": "", "port": _PORT, "target_session_attrs": "any"}
@@ -454,7 +454,7 @@ class PastCopy:
         for database in databases:
             for role in login.roles:
                 try:
-                    return await Session.connect("", dbname=database, user=role, options=options, **where)
+                    return await UndoSession.connect("", dbname=database, user=role, options=options, **where)
                 except psycopg.Error as error:
                     causes.append(error_text(error))
         raise Unavailable(f"cannot connect to the past copy: {causes[0]}", hint=WHOLE_RECOVERY_HINT)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from threefold.features.undo.log.scanner import LogScanner
-from threefold.features.undo.past.past_copy import Login, PastCopy, SnapshotPending
+from threefold.features.undo.past.past_copy import PastCopy, PastLogin, SnapshotPending
 from threefold.features.undo.past.past_folders import create_folder, remove_abandoned
 from threefold.features.undo.tables import NotFetched
 from threefold.kernel.clock import Clock
@@ -34,7 +34,7 @@ _MAX_PARTIAL_COPIES: Final = 3  # for one question; the next copy has everything
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class StoredPast:
     """What the stores hold at the time of one question."""
 
     log: OpenLog
@@ -116,20 +116,20 @@ class Past:
         """Open the newest part of the log in the stores, up to its present end."""
         return await open_quorum_log(self._stores, self._keyring, self.clock, progress.note)
 
-    async def open(self, progress: Progress) -> Stored:
+    async def open(self, progress: Progress) -> StoredPast:
         """Open the log and list the snapshots, as the basis for one question."""
         vault = Vault(self._stores, self._keyring, self.clock, note=progress.note)
         catalogue, log = await asyncio.gather(vault.catalogue(), self.open_log(progress))
         with_log = [each for each in catalogue.summaries if not each.is_single]
         gaps_end = catalogue.records.gap_ends.get(log.extent.part, 0)
-        return Stored(log, vault, with_log, LogScanner(log, progress, gaps_end))
+        return StoredPast(log, vault, with_log, LogScanner(log, progress, gaps_end))
 
     async def answer(
         self,
         question: Callable[[PastCopy], Awaitable[T]],
-        stored: Stored,
+        stored: StoredPast,
         position: int,
-        login: Login,
+        login: PastLogin,
         files: frozenset[int],
         progress: Progress,
     ) -> T:
@@ -149,7 +149,7 @@ class Past:
                 files |= copy.wanted | (error.files if copies < _MAX_PARTIAL_COPIES else copy.left_out)
 
     async def _at(
-        self, stored: Stored, position: int, login: Login, files: frozenset[int], progress: Progress
+        self, stored: StoredPast, position: int, login: PastLogin, files: frozenset[int], progress: Progress
     ) -> PastCopy:
         """Return a past copy that has replayed up to ``position`` and has these ``files``.
 
@@ -166,7 +166,7 @@ class Past:
                 plan = older
 
     async def _follow(
-        self, stored: Stored, plan: ReplayPlan, login: Login, files: frozenset[int], progress: Progress
+        self, stored: StoredPast, plan: ReplayPlan, login: PastLogin, files: frozenset[int], progress: Progress
     ) -> PastCopy:
         """Advance the kept copy to the end of ``plan``, or restore a new one, and return it.
 
@@ -187,7 +187,7 @@ class Past:
             raise
         return copy
 
-    def _new_copy(self, stored: Stored, plan: ReplayPlan) -> PastCopy:
+    def _new_copy(self, stored: StoredPast, plan: ReplayPlan) -> PastCopy:
         """Create the folder and the object for a new past copy, with the PostgreSQL version of the plan's snapshot."""
         binaries = self._find_binaries(plan.snapshot.major)
         with disk_errors(self._work_dir):

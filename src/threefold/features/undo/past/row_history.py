@@ -23,12 +23,12 @@ from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.log.scanner import LogScanner, full_xid
 from threefold.features.undo.names import parse_key
 from threefold.features.undo.past.key_filter import KeyFilter
-from threefold.features.undo.past.past_copy import Login, PastCopy, TableLocked
+from threefold.features.undo.past.past_copy import PastCopy, PastLogin, TableLocked
 from threefold.features.undo.records_results import RowVersion
 from threefold.features.undo.row_pairs import parse_tid
-from threefold.features.undo.tables import Table, same_columns, shortened
+from threefold.features.undo.tables import UserTable, same_columns, shortened
 from threefold.features.undo.typed_keys import has_key
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
@@ -55,7 +55,7 @@ class RowReader:
     ``table`` is the table as it is now. ``files`` and ``key_filter`` describe it as it was at the last read.
     """
 
-    def __init__(self, copy: PastCopy, login: Login, rules: ApplicationRules, table: Table, key: str) -> None:
+    def __init__(self, copy: PastCopy, login: PastLogin, rules: ApplicationRules, table: UserTable, key: str) -> None:
         """Parse the text ``key`` into the values of the table's key columns, without opening a session yet."""
         self._copy = copy
         self._login = login
@@ -64,7 +64,7 @@ class RowReader:
         self._key = key
         self._values = dict(zip(table.key, parse_key(key, table.name, table.key), strict=True))
         self._stack = AsyncExitStack()
-        self._session: Session | None = None
+        self._session: UndoSession | None = None
         self._query = ""  # empty: the table or its key columns do not exist
         self._names: list[str] = []
         self.files: set[int] = set()
@@ -92,7 +92,7 @@ class RowReader:
         self._session = None
         await self._stack.aclose()
 
-    async def _describe(self, session: Session) -> None:
+    async def _describe(self, session: UndoSession) -> None:
         """Look the table up in the copy's catalog, and derive its files, the key's filter and the row's query."""
         table = (await read_catalog(session, like=self._live)).counterpart(self._live)
         self.files, self._query = set(), ""
@@ -106,7 +106,7 @@ class RowReader:
         if complete:
             self._names, self._query = list(table.columns), self._query_for(table, [column.name for column in key])
 
-    def _query_for(self, table: Table, key_columns: list[str]) -> str:
+    def _query_for(self, table: UserTable, key_columns: list[str]) -> str:
         """Return the query for the row's address, its xmin, whether it is erased, and its values with their hashes."""
         texts = table.text_by_name
         return f"""
@@ -115,7 +115,7 @@ class RowReader:
                    ARRAY[{", ".join(f"hashtextextended({text}, 0)" for text in texts.values())}]
             FROM {table.only} t WHERE {has_key(table, self._key, key_columns)}"""
 
-    async def _select(self, session: Session) -> RowState | None:
+    async def _select(self, session: UndoSession) -> RowState | None:
         """Run the prepared query and return the row's state, or None if the row or its table does not exist."""
         if not self._query or not (rows := await session.rows(self._query)):
             return None
@@ -140,7 +140,7 @@ class HistoryReader:
     """
 
     def __init__(
-        self, copy: PastCopy, login: Login, rules: ApplicationRules, table: Table, key: str, next_xid: int
+        self, copy: PastCopy, login: PastLogin, rules: ApplicationRules, table: UserTable, key: str, next_xid: int
     ) -> None:
         """Prepare to follow the row of ``table`` with the key ``key`` while ``copy`` replays the log."""
         self.versions: list[RowVersion] = []

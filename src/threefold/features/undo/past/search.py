@@ -17,8 +17,8 @@ from psycopg import errors
 from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.names import key_text
 from threefold.features.undo.records_results import Match
-from threefold.features.undo.tables import INTEGERS, Column, Heap, Table, shortened
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import INTEGERS, Heap, UserColumn, UserTable, shortened
+from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.sql_text import literal
@@ -43,7 +43,7 @@ class WordMatch:
     words: Sequence[str]
     accents: bool = False
 
-    def all_in(self, columns: Sequence[Column]) -> str:
+    def all_in(self, columns: Sequence[UserColumn]) -> str:
         """Return the SQL condition that each word occurs in at least one of these columns of a row.
 
         The cheaper tests come first, and IS TRUE keeps the planner from reordering them.
@@ -56,15 +56,15 @@ class WordMatch:
             tests.insert(sum(not _has_case(word) for word in words), multibyte)
         return f"({' AND '.join(tests)}) IS TRUE"
 
-    def any_in(self, column: Column) -> str:
+    def any_in(self, column: UserColumn) -> str:
         """Return the SQL condition that this column contains at least one of the words."""
         return _any(self._contains(column, word) for word in self.words if _may_hold(column, word))
 
-    def applies_to(self, column: Column) -> bool:
+    def applies_to(self, column: UserColumn) -> bool:
         """Tell whether the column's type could hold any of the words, so that it is worth searching."""
         return any(_may_hold(column, word) for word in self.words)
 
-    def _contains(self, column: Column, word: str) -> str:
+    def _contains(self, column: UserColumn, word: str) -> str:
         """Return the SQL condition that the column's text contains ``word``, in any case.
 
         The database's locale may know no case outside of ASCII, so a pattern lists the forms of other letters.
@@ -86,7 +86,7 @@ def _has_case(word: str) -> bool:
     return word.lower() != word.upper()
 
 
-def _may_hold(column: Column, word: str) -> bool:
+def _may_hold(column: UserColumn, word: str) -> bool:
     """Tell whether a column of this type is searched for ``word``. A date, for example, needs a word with a digit."""
     if column.type in INTEGERS:
         return word.removeprefix("-").isdigit()
@@ -119,8 +119,8 @@ def search_words(text: str) -> list[str]:
 
 
 async def search(
-    past: Session,
-    tables: Sequence[Table],
+    past: UndoSession,
+    tables: Sequence[UserTable],
     words: Sequence[str],
     rules: ApplicationRules,
     limit: int,
@@ -138,7 +138,12 @@ async def search(
 
 
 async def _search_tables(
-    past: Session, tables: Sequence[Table], words: WordMatch, rules: ApplicationRules, limit: int, progress: Progress
+    past: UndoSession,
+    tables: Sequence[UserTable],
+    words: WordMatch,
+    rules: ApplicationRules,
+    limit: int,
+    progress: Progress,
 ) -> tuple[list[Match], list[str]]:
     """Make one pass over the tables for up to ``limit`` matching rows, and return them with notes.
 
@@ -161,7 +166,7 @@ async def _search_tables(
 
 
 async def _search_heap(
-    past: Session, table: Table, heap: Heap, words: WordMatch, rules: ApplicationRules, limit: int
+    past: UndoSession, table: UserTable, heap: Heap, words: WordMatch, rules: ApplicationRules, limit: int
 ) -> list[Match]:
     """Return up to ``limit`` rows of one table or partition that contain all words and are not erased."""
     columns = [column for column in table.columns.values() if words.applies_to(column)]

@@ -17,11 +17,11 @@ from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.images import WHOLE_RECOVERY_HINT, TableImages, read_heap, read_pairs, references_one_of
 from threefold.features.undo.log.scanner import LoggedTransaction
-from threefold.features.undo.past.past_copy import Login, PastCopy
+from threefold.features.undo.past.past_copy import PastCopy, PastLogin
 from threefold.features.undo.row_pairs import RowPairs, pair_rows, split_address, tids_in
-from threefold.features.undo.tables import Catalog, ForeignKey, Heap, Table
+from threefold.features.undo.tables import DatabaseCatalog, ForeignKey, Heap, UserTable
 from threefold.features.undo.typed_keys import has_key
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.wal.heap_events import LockEvent
@@ -30,7 +30,9 @@ from threefold.postgres.wal.heap_events import LockEvent
 class TransactionImages:
     """The BEFORE and AFTER values of all rows of one transaction. `read` fills ``tables`` and ``notes``."""
 
-    def __init__(self, logged: LoggedTransaction, login: Login, live: Catalog, rules: ApplicationRules) -> None:
+    def __init__(
+        self, logged: LoggedTransaction, login: PastLogin, live: DatabaseCatalog, rules: ApplicationRules
+    ) -> None:
         """Note which relation files the transaction ``logged`` created and dropped. No row is read yet."""
         self.tables: dict[str, TableImages] = {}
         self.notes: list[str] = []
@@ -84,7 +86,7 @@ class TransactionImages:
                 async for _, row in read_heap(session, *found):
                     images.add(row, None)
 
-    async def _read_changes(self, copy: PastCopy, sides: Sequence[Session], progress: Progress) -> None:
+    async def _read_changes(self, copy: PastCopy, sides: Sequence[UndoSession], progress: Progress) -> None:
         """Read the images of the changed rows in every table. ``sides`` are the sessions that see BEFORE and AFTER."""
         catalog = await read_catalog(sides[1])
         files = {file: table for file, (table, _) in catalog.by_file.items() if file not in self._created}
@@ -102,7 +104,7 @@ class TransactionImages:
         await self._read_reassigned(copy, sides[1], catalog, pairs)
 
     async def _read_reassigned(
-        self, copy: PastCopy, after: Session, catalog: Catalog, pairs: Mapping[Table, RowPairs]
+        self, copy: PastCopy, after: UndoSession, catalog: DatabaseCatalog, pairs: Mapping[UserTable, RowPairs]
     ) -> None:
         """Add the unchanged rows that reference a key which the transaction gave to another row.
 
@@ -126,7 +128,7 @@ class TransactionImages:
                             images.add_unchanged(row)
 
     async def _read_others(
-        self, after: Session, images: TableImages, table: Table, heap: Heap, pairs: RowPairs
+        self, after: UndoSession, images: TableImages, table: UserTable, heap: Heap, pairs: RowPairs
     ) -> None:
         """Read the rows that the log does not name: all of a new file, and equal ones in a table without a key."""
         if heap.file in self._created:
@@ -137,7 +139,7 @@ class TransactionImages:
                 if not pairs.wrote(address):
                     images.add_if_equal(row)
 
-    async def _note_schema_changes(self, sides: Sequence[Session]) -> None:
+    async def _note_schema_changes(self, sides: Sequence[UndoSession]) -> None:
         """Add a note if the columns of a table that the transaction locked differ before and after its commit."""
         query = """SELECT attrelid, attnum, attname, atttypid, atttypmod
             FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
@@ -146,7 +148,7 @@ class TransactionImages:
         if await sides[0].rows(query, locked) != await sides[1].rows(query, locked):
             self.notes.append("the transaction also changed tables or columns; schema changes are not taken back")
 
-    def _images(self, copy: PastCopy, table: Table) -> TableImages | None:
+    def _images(self, copy: PastCopy, table: UserTable) -> TableImages | None:
         """Return the collection of images for ``table``, creating it if necessary, or None if it is never set back.
 
         Raises Refused if the table's old and new rows have different columns.
@@ -172,21 +174,21 @@ class TransactionImages:
 class RecordImages:
     """Collects for a restore the past values of chosen records and of their descendants, as images of deleted rows."""
 
-    def __init__(self, past: Session, live: Catalog, rules: ApplicationRules, folder: Path) -> None:
+    def __init__(self, past: UndoSession, live: DatabaseCatalog, rules: ApplicationRules, folder: Path) -> None:
         """Prepare to read rows from the session ``past``, and to keep their images in files in ``folder``.
 
         ``live`` has the tables as they are now.
         """
-        self.tables: dict[Table, TableImages] = {}
+        self.tables: dict[UserTable, TableImages] = {}
         self.searched: set[ForeignKey] = set()
         self._past = past
         self._live = live
         self._rules = rules
         self._folder = folder
         self._seen: set[int] = set()
-        self._waiting: list[tuple[Table, Heap, list[int]]] = []
+        self._waiting: list[tuple[UserTable, Heap, list[int]]] = []
 
-    async def read(self, table: Table, keys: Sequence[str]) -> None:
+    async def read(self, table: UserTable, keys: Sequence[str]) -> None:
         """Read the rows of ``table`` with these typed ``keys``, and all rows that referenced them, into ``tables``.
 
         Raises NotFound if one of the records did not exist.
@@ -205,7 +207,7 @@ class RecordImages:
                     self.searched.add(key)
                     await self._add(key.child, references_one_of(key, heap, tids))
 
-    async def _add(self, table: Table, condition: str) -> None:
+    async def _add(self, table: UserTable, condition: str) -> None:
         """Read the rows of ``table`` that match ``condition`` and are new, and queue them to find their children."""
         if table not in self.tables:
             self.tables[table] = TableImages(table, self._live.counterpart(table), self._folder)

@@ -22,7 +22,7 @@ from typing import Any, Final, Literal
 
 from threefold.features.undo.records_results import Author, LoggedChange, RestoreRequest, UndoRequest
 from threefold.features.undo.records_service import RecordsService
-from threefold.features.undo.undo_session import LoginRejected, NeedsLogin, RoleLogin
+from threefold.features.undo.undo_session import NeedsLogin, RoleLogin, RoleLoginRejected
 from threefold.features.undo.web.form_queries import Query, QueryResult, parse_query, run_query
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
@@ -67,7 +67,7 @@ class JobProgress:
 
 
 @dataclass(slots=True)
-class Job:
+class RecordsJob:
     """One query, preview or apply that runs in the background, with its progress and its result or error."""
 
     id: str
@@ -208,7 +208,7 @@ class OnDemandService:
             await self._resources.aclose()
 
 
-_Around = Callable[[Job], AbstractContextManager[object]]
+_Around = Callable[[RecordsJob], AbstractContextManager[object]]
 
 JOBS = Metric("threefold_records_jobs", "Searches, previews and undos that run or wait.")
 
@@ -225,7 +225,7 @@ class JobRunner:
         self._service = service
         self._clock = clock
         self._report = report
-        self._jobs: dict[str, Job] = {}
+        self._jobs: dict[str, RecordsJob] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}  # of the running jobs
         self._logins = HeldLogins(clock)
         self._lock = asyncio.Lock()
@@ -237,7 +237,7 @@ class JobRunner:
         The job uses the login of the job ``after``, if that still has one. Invalid fields give a failed job. If the
         same request is already running, as after a double click, that job is returned.
         """
-        job = Job(self._clock.new_id(), kind, dict(fields), Author(**author), self._clock.now())
+        job = RecordsJob(self._clock.new_id(), kind, dict(fields), Author(**author), self._clock.now())
         login = self._logins.use(after)
         for other in map(self._find, self._tasks):
             same = (other.kind, other.fields, other.author, other.applies) == (kind, job.fields, job.author, False)
@@ -263,7 +263,7 @@ class JobRunner:
             raise Refused("this request needs no login", hint="start the request again")
         login = RoleLogin(role.strip(), password)
         query = replace(failed.query, apply=False) if isinstance(failed.query, _WRITES) else failed.query
-        job = Job(
+        job = RecordsJob(
             self._clock.new_id(), failed.kind, failed.fields, Author(**author), self._clock.now(), role=login.role
         )
         job.change = failed.error.change
@@ -275,7 +275,7 @@ class JobRunner:
         """Return the present state of a job. Raises NotFound if it is unknown or has expired."""
         return self._find(job_id).as_json()
 
-    def finished_preview(self, preview_id: str) -> tuple[Job, UndoRequest | RestoreRequest]:
+    def finished_preview(self, preview_id: str) -> tuple[RecordsJob, UndoRequest | RestoreRequest]:
         """Return a finished preview's job and its request, which may then be applied.
 
         Raises NotFound if the job has expired, and Refused if it is not a finished preview.
@@ -293,7 +293,7 @@ class JobRunner:
         """
         preview, request = self.finished_preview(preview_id)
         if preview.apply_job is None:
-            job = Job(
+            job = RecordsJob(
                 self._clock.new_id(), preview.kind, preview.fields, Author(**author), self._clock.now(), applies=True
             )
             job.role = preview.role
@@ -345,7 +345,7 @@ class JobRunner:
             self._cancel(job_id)
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
-    def _find(self, job_id: str) -> Job:
+    def _find(self, job_id: str) -> RecordsJob:
         """Return the job with this id. Raises NotFound if it has expired or the service was restarted."""
         if job_id not in self._jobs:
             raise NotFound(
@@ -354,7 +354,7 @@ class JobRunner:
             )
         return self._jobs[job_id]
 
-    def _launch(self, job: Job, query: Query, around: _Around = nullcontext) -> None:
+    def _launch(self, job: RecordsJob, query: Query, around: _Around = nullcontext) -> None:
         """Register a job and start its task. Raises Refused if `MAX_RUNNING` jobs are already running or waiting."""
         if len(self._tasks) >= MAX_RUNNING:
             raise Refused(f"{MAX_RUNNING} requests are already waiting", hint="try again when they have finished")
@@ -369,12 +369,12 @@ class JobRunner:
         if task is not None and not task.cancelling():  # a second cancellation would interrupt its cleanup
             task.cancel()
 
-    async def _run_inside(self, around: _Around, job: Job, query: Query) -> None:
+    async def _run_inside(self, around: _Around, job: RecordsJob, query: Query) -> None:
         """Run a job within the context that ``around`` creates for it."""
         with around(job):
             await self._run(job, query)
 
-    async def _run(self, job: Job, query: Query) -> None:
+    async def _run(self, job: RecordsJob, query: Query) -> None:
         """Wait for the job's turn, run its query on the records service, and store the result in the job.
 
         After a cancellation or damaged data, the service is closed, so that the next job opens it again.
@@ -383,7 +383,7 @@ class JobRunner:
             job.progress.step("start", "starting")
             began, login = self._clock.monotonic(), self._logins.use(job.id)
             if job.role and login is None:
-                raise LoginRejected(f"the login of role {job.role} has expired", role=job.role, hint="log in again")
+                raise RoleLoginRejected(f"the login of role {job.role} has expired", role=job.role, hint="log in again")
             try:
                 job.result = await run_query(await self._service.get(), query, job.progress, job.author, login)
                 job.seconds = self._clock.monotonic() - began
@@ -391,7 +391,7 @@ class JobRunner:
                 await self._close_service()  # the key may have been rotated, or the past copy is incomplete
                 raise
 
-    def _finish(self, job: Job, task: asyncio.Task[None]) -> None:
+    def _finish(self, job: RecordsJob, task: asyncio.Task[None]) -> None:
         """Record how a job's task has ended: done, failed or cancelled.
 
         The job's login is dropped if it did not suffice, or if the apply is done.
@@ -423,7 +423,7 @@ class JobRunner:
         self._report("job failed unexpectedly", level="error", exc_info=error)
         return ThreefoldError("internal error", hint="the server's log has the details")
 
-    async def _wait_briefly(self, job: Job) -> Json:
+    async def _wait_briefly(self, job: RecordsJob) -> Json:
         """Give a job half a second to end, so that a quick one needs no progress page, and return its JSON."""
         if task := self._tasks.get(job.id):
             await asyncio.wait({task}, timeout=_QUICK_RESULT_S)

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from threefold.features.undo.tables import INTEGERS
-from threefold.features.undo.undo_session import Session
-from threefold.features.undo.write.stage import Stage, among
+from threefold.features.undo.undo_session import UndoSession
+from threefold.features.undo.write.stage import StageTable, among
 from threefold.kernel.output.sql_text import literal
 
 _SEQUENCES: Final = """
@@ -31,7 +31,7 @@ class Behind(NamedTuple):
 
 
 async def advance_sequences(
-    session: Session, stage: Stage, rows: Collection[int], *, emptied: bool, apply: bool
+    session: UndoSession, stage: StageTable, rows: Collection[int], *, emptied: bool, apply: bool
 ) -> list[Behind]:
     """Move the table's sequences past the highest numbers in the returned ``rows``, and return those that were behind.
 

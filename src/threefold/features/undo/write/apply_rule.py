@@ -12,11 +12,11 @@ from typing import Final
 from psycopg import Rollback
 
 from threefold.features.undo.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
-from threefold.features.undo.records_results import Outcome
+from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.write import moved_keys, returned_rows, side_effects, statements
 from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives
-from threefold.features.undo.write.row_writer import Writer
-from threefold.features.undo.write.stage import Stage
+from threefold.features.undo.write.row_writer import RowWriter
+from threefold.features.undo.write.stage import StageTable
 from threefold.features.undo.write.trigger_source import inserts_into
 from threefold.features.undo.write.triggers import TriggerEffects, TriggerTrial, log_notes
 
@@ -30,8 +30,8 @@ _DEFERRABLE_TRIGGERS: Final = """
 class MergeResult:
     """What `merge` has done: each table's finished plan, the columns that it left to triggers, and notes."""
 
-    plans: dict[Stage, TablePlan]
-    left_to_triggers: dict[Stage, Columns]
+    plans: dict[StageTable, TablePlan]
+    left_to_triggers: dict[StageTable, Columns]
     notes: list[str]
     unplanned: dict[int, list[str]]  # a table's OID → what triggers have done in it
 
@@ -50,7 +50,7 @@ class _Comparison:
         return {row for row, same in (self.unchanged or {}).items() if same}
 
 
-async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stage]) -> MergeResult:
+async def merge(live: LiveRows, stages: Sequence[StageTable], removing: Sequence[StageTable]) -> MergeResult:
     """Apply the rule of the undo to the chosen rows of all ``stages``, and write them in the open transaction.
 
     ``removing`` are the stages whose created rows are removed. If a counter that a trigger keeps cannot get its old
@@ -77,7 +77,7 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
         if has_triggers:
             replaced += await _correct(live, stage, plan, restarted.get(stage, {}))
         by_trigger = any(inserts_into(trigger, stage.table) for each in stages for trigger in each.table.triggers)
-        found = Outcome.INSERTED_BACK if by_trigger and not stage.key_changed else Outcome.ALREADY_BACK
+        found = RowOutcome.INSERTED_BACK if by_trigger and not stage.key_changed else RowOutcome.ALREADY_BACK
         plan.mark(list(await _as_before(live, stage, plan.to_insert)), found)
         plan.close()
     notes += [f"triggers replace the old value of {'; of '.join(replaced)}"] if replaced else []
@@ -85,7 +85,7 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
     return MergeResult(plans, left, [*notes, *await _new_parent_notes(live, plans)], unplanned if has_triggers else {})
 
 
-async def _correct(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]) -> list[str]:
+async def _correct(live: LiveRows, stage: StageTable, plan: TablePlan, restarted: Mapping[int, Columns]) -> list[str]:
     """Repair what triggers have changed in the written rows of one table, and describe what cannot be repaired.
 
     Returned rows get their old values again, except in the ``restarted`` counters. An update that a trigger has
@@ -100,7 +100,7 @@ async def _correct(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Map
     return [f"{columns} in {len(altered)} of the written rows, such as {example}"]
 
 
-async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison:
+async def _compare(live: LiveRows, stage: StageTable, *, remove: bool) -> _Comparison:
     """Lock the live rows that the transaction updated in one table, and compare the chosen rows with their images.
 
     With ``remove``, the created rows are locked and compared too. Updated rows that no longer exist are added to
@@ -118,30 +118,30 @@ async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison
     return _Comparison(states, back, unchanged)
 
 
-async def _as_before(live: LiveRows, stage: Stage, deleted: set[int]) -> set[int]:
+async def _as_before(live: LiveRows, stage: StageTable, deleted: set[int]) -> set[int]:
     """Return those of the ``deleted`` rows that exist again in the live table with their old values."""
     columns = [name for name in stage.writable if name not in stage.insert_values]
     found = await live.read(stage, deleted, statements.equals(stage, columns, stage.before))
     return {row for row, equal in found.items() if equal}
 
 
-def _plan(stage: Stage, compared: _Comparison, effects: TriggerEffects) -> TablePlan:
+def _plan(stage: StageTable, compared: _Comparison, effects: TriggerEffects) -> TablePlan:
     """Turn the comparison of one table's rows into the plan of what to update, insert and remove."""
     plan = TablePlan()
-    plan.outcomes[Outcome.ERASED] = stage.erased
-    plan.outcomes[Outcome.ALREADY_BACK] |= stage.back
+    plan.outcomes[RowOutcome.ERASED] = stage.erased
+    plan.outcomes[RowOutcome.ALREADY_BACK] |= stage.back
     plan.add_updated(stage.chosen(UPDATED), stage.changed, compared.states, effects.left[stage])
     plan.add_deleted(stage.chosen(DELETED), compared.back)
     if compared.unchanged is None or stage in effects.logs:
-        plan.outcomes[Outcome.CREATED_KEPT] = stage.chosen(INSERTED)
+        plan.outcomes[RowOutcome.CREATED_KEPT] = stage.chosen(INSERTED)
     else:
         plan.add_created(stage.chosen(INSERTED), compared.unchanged)
     return plan
 
 
 async def _write(
-    live: LiveRows, compared: Mapping[Stage, _Comparison], effects: TriggerEffects
-) -> dict[Stage, TablePlan]:
+    live: LiveRows, compared: Mapping[StageTable, _Comparison], effects: TriggerEffects
+) -> dict[StageTable, TablePlan]:
     """Plan and write the rows of all tables, and return the plans with their outcomes, parents first.
 
     Constraints are checked after each statement, so that a row can be skipped. Deferrable triggers wait for the end,
@@ -150,7 +150,7 @@ async def _write(
     """
     for deferrable in (await live.session.value(_DEFERRABLE_TRIGGERS), None):
         plans = {stage: _plan(stage, each, effects) for stage, each in compared.items()}
-        writer = Writer(live, plans)
+        writer = RowWriter(live, plans)
         async with live.session.connection.transaction():
             await live.session.run(_CHECK_NOW + (f"; SET CONSTRAINTS {deferrable} DEFERRED" if deferrable else ""))
             await writer.run()
@@ -164,19 +164,19 @@ async def _write(
     return plans
 
 
-async def _new_parent_notes(live: LiveRows, plans: Mapping[Stage, TablePlan]) -> list[str]:
+async def _new_parent_notes(live: LiveRows, plans: Mapping[StageTable, TablePlan]) -> list[str]:
     """Return notes on written rows that now reference another row, because it has taken their parent's key.
 
     For example, customer 7 cannot return because a new customer has the id 7, and the returning orders reference it.
     """
     notes = []
     for stage, plan in plans.items():
-        taken = plan.outcomes[Outcome.KEY_TAKEN] & stage.rows[DELETED]
+        taken = plan.outcomes[RowOutcome.KEY_TAKEN] & stage.rows[DELETED]
         children = await deleted_relatives(live.session, stage, taken, up=False, kinds=DELETED + UPDATED)
         counts = [
             f"{len(written)} of {child.table.name}"
             for child, rows in children.items()
-            if (written := rows & (plans[child].outcomes[Outcome.INSERTED_BACK] | _relinked(child, plans[child])))
+            if (written := rows & (plans[child].outcomes[RowOutcome.INSERTED_BACK] | _relinked(child, plans[child])))
         ]
         if counts:
             notes.append(
@@ -186,13 +186,13 @@ async def _new_parent_notes(live: LiveRows, plans: Mapping[Stage, TablePlan]) ->
     return notes
 
 
-def _relinked(stage: Stage, plan: TablePlan) -> set[int]:
+def _relinked(stage: StageTable, plan: TablePlan) -> set[int]:
     """Return the rows of one table in which the write has set a reference to a staged parent back."""
     references = {name for key, _ in stage.parents for name in key.columns}
     return {row for row, columns in plan.written.items() if columns & references}
 
 
-def _restart_note(stage: Stage, rows: Mapping[int, Columns]) -> str:
+def _restart_note(stage: StageTable, rows: Mapping[int, Columns]) -> str:
     """Return the note that asks the user to check the counters that triggers have recomputed in these rows."""
     columns = ", ".join(sorted(NO_COLUMNS.union(*rows.values())))
     return (

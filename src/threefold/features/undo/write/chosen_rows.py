@@ -7,20 +7,20 @@ from typing import Final
 
 from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
-from threefold.features.undo.tables import Table
+from threefold.features.undo.tables import UserTable
 from threefold.features.undo.typed_keys import key_values
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.undo_session import UndoSession
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives
 from threefold.features.undo.write.moved_keys import has_moved_parent
-from threefold.features.undo.write.stage import Stage, among
+from threefold.features.undo.write.stage import StageTable, among
 from threefold.kernel.errors import BadInput
 
 _CHANGES_HINT: Final = "without --table and --key, the preview shows what the transaction changed"
 
 
 async def choose(
-    session: Session, stages: Sequence[Stage], table: Table, keys: Sequence[str], rules: ApplicationRules
+    session: UndoSession, stages: Sequence[StageTable], table: UserTable, keys: Sequence[str], rules: ApplicationRules
 ) -> list[str]:
     """Limit the undo to the rows of ``table``, or those with these ``keys``, and the rows deleted with them.
 
@@ -55,7 +55,7 @@ async def choose(
     return notes
 
 
-async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> list[tuple[int, ...]]:
+async def _with_keys(session: UndoSession, stage: StageTable, keys: Sequence[str]) -> list[tuple[int, ...]]:
     """Find the changed rows that had one of the typed ``keys`` before or after the transaction.
 
     Returns pairs of a row's number and the index of its key in ``keys``.
@@ -76,7 +76,7 @@ async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> lis
     )
 
 
-async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRules) -> None:
+async def leave_out_erased(session: UndoSession, stage: StageTable, rules: ApplicationRules) -> None:
     """Exclude from the write the rows that the application has erased on request, and their deleted descendants."""
     erased = set(stage.erased)
     for side in (stage.before, stage.after):
@@ -89,7 +89,7 @@ async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRul
         each.left_out -= rows
 
 
-async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
+async def take_live_as_after(live: LiveRows, stage: StageTable) -> None:
     """Turn a restore into an undo, by taking the live values of each staged row as its AFTER image.
 
     A restore stages all rows as deleted. One that exists and differs then counts as updated from its old values to the
@@ -104,7 +104,7 @@ async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
         )
 
 
-async def add_newer_children(session: Session, stage: Stage) -> None:
+async def add_newer_children(session: UndoSession, stage: StageTable) -> None:
     """Stage for a restore the newer live rows that reference restored rows, because triggers may have counted them.
 
     They count as created rows, and are never written.

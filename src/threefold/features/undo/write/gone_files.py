@@ -21,7 +21,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.features.undo.records_results import FileRow, FilesReport, FileState
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.protect.applications.database_pattern import is_pattern, prefix_of
@@ -61,7 +61,7 @@ class Returned:
     references: list[Reference] = field(default_factory=list)
     error: ThreefoldError | None = None
 
-    async def read_before(self, session: Session) -> None:
+    async def read_before(self, session: UndoSession) -> None:
         """Save in a temporary table which files the rows refer to before the write. A failure is kept in ``error``."""
         columns = "path bytea, size bigint, algorithm int, checksum bytea"
         await session.run(f"CREATE TEMPORARY TABLE {self.table} ({columns}) ON COMMIT DROP")
@@ -72,7 +72,7 @@ class Returned:
         except (BadInput, Unavailable) as error:
             self.error = error
 
-    async def read_after(self, session: Session) -> None:
+    async def read_after(self, session: UndoSession) -> None:
         """Collect the files that the rows refer to after the write but not before. A failure is kept in ``error``."""
         if self.error:
             return
@@ -84,7 +84,7 @@ class Returned:
             self.error = error
 
 
-async def references_before(session: Session, sets: Sequence[ReferencedSet]) -> list[Returned]:
+async def references_before(session: UndoSession, sets: Sequence[ReferencedSet]) -> list[Returned]:
     """Record for each set which files the rows refer to now, so that those that the write adds can be found.
 
     Call it before the write locks a row. It omits sets without a reference query, and those of other databases.
@@ -100,7 +100,7 @@ async def references_before(session: Session, sets: Sequence[ReferencedSet]) -> 
     return found
 
 
-async def _has_rows_in(session: Session, database: str, files: ReferencedSet) -> bool:
+async def _has_rows_in(session: UndoSession, database: str, files: ReferencedSet) -> bool:
     """Decide whether the set's reference query runs in the session's database."""
     if not (files.references and files.belongs_to(database)):
         return False

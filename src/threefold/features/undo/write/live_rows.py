@@ -14,48 +14,48 @@ import psycopg
 from psycopg import errors
 
 from threefold.features.undo.catalog_reader import constraint_columns
-from threefold.features.undo.merge import DELETED, NO_COLUMNS, Columns, Obstacle
+from threefold.features.undo.merge import DELETED, NO_COLUMNS, Columns, RowObstacle
 from threefold.features.undo.names import key_text
-from threefold.features.undo.records_results import Outcome
+from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.tables import ForeignKey, shortened
-from threefold.features.undo.undo_session import NeedsLogin, Session, error_text
+from threefold.features.undo.undo_session import NeedsLogin, UndoSession, error_text
 from threefold.features.undo.write import statements
-from threefold.features.undo.write.stage import Batch, Stage, among
+from threefold.features.undo.write.stage import Batch, StageTable, among
 from threefold.kernel.errors import ThreefoldError, Unavailable
 
 Action = Callable[[Batch], Awaitable[object]]
-Failures = list[tuple[Stage, int, Obstacle]]
+Failures = list[tuple[StageTable, int, RowObstacle]]
 
-SUPPRESSED: Final = Obstacle(Outcome.REJECTED, "a trigger or a rule cancelled the write")
+SUPPRESSED: Final = RowObstacle(RowOutcome.REJECTED, "a trigger or a rule cancelled the write")
 _READ_ROWS: Final = 25_000
-_BY_SQLSTATE: Final = {"23503": Outcome.PARENT_GONE, "23505": Outcome.KEY_TAKEN, "23P01": Outcome.KEY_TAKEN}
+_BY_SQLSTATE: Final = {"23503": RowOutcome.PARENT_GONE, "23505": RowOutcome.KEY_TAKEN, "23P01": RowOutcome.KEY_TAKEN}
 # Invalid values, violated constraints, and an identity column that accepts no value.
 _ROW_ERRORS: Final = ("22", "23", "428C9")
 
-Side = Callable[[Stage, str, str], str]
+Side = Callable[[StageTable, str, str], str]
 
 
 class SuppressedError(psycopg.IntegrityError):
     """A trigger has prevented a write, or has done something else than was intended."""
 
-    def __init__(self, reason: str, outcome: Outcome = Outcome.REJECTED) -> None:
+    def __init__(self, reason: str, outcome: RowOutcome = RowOutcome.REJECTED) -> None:
         """Carry ``reason`` and ``outcome`` as the obstacle that is reported for the row."""
         super().__init__(reason)
-        self.obstacle = Obstacle(outcome, reason)
+        self.obstacle = RowObstacle(outcome, reason)
 
 
 class LiveRows:
     """Reads, locks and writes the live rows that belong to staged rows, within the open transaction."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: UndoSession) -> None:
         self.session = session
-        self._constraints: dict[tuple[Stage, str], Columns] = {}
+        self._constraints: dict[tuple[StageTable, str], Columns] = {}
 
     def trial(self) -> AbstractAsyncContextManager[object]:
         """Return a context whose writes are always rolled back at its end, by a savepoint."""
         return self.session.connection.transaction(force_rollback=True)
 
-    async def read(self, stage: Stage, rows: Collection[int], expression: str, lock: str = "") -> dict[int, Any]:
+    async def read(self, stage: StageTable, rows: Collection[int], expression: str, lock: str = "") -> dict[int, Any]:
         """Evaluate an SQL ``expression`` for each of these staged rows that has a live row, and return it by row.
 
         ``lock`` is a lock mode for the live rows, such as "UPDATE". Raises Unavailable if another transaction keeps one
@@ -86,7 +86,7 @@ class LiveRows:
                 await self.session.run(statements.follow_addresses(stage, rows))
 
     async def update(
-        self, stage: Stage, rows: list[int], values: Mapping[str, str], condition: str = "true"
+        self, stage: StageTable, rows: list[int], values: Mapping[str, str], condition: str = "true"
     ) -> list[int]:
         """Set columns of these rows' live rows where ``condition`` holds, and return the rows that were written.
 
@@ -98,12 +98,12 @@ class LiveRows:
         await self.follow_keys(stage, written, values)
         return rows if len(written) == len(rows) else written
 
-    async def follow_keys(self, stage: Stage, rows: Sequence[int], values: Mapping[str, str]) -> None:
+    async def follow_keys(self, stage: StageTable, rows: Sequence[int], values: Mapping[str, str]) -> None:
         """Record in the stages the keys that an update to ``values`` has given these rows and, by cascade, others."""
         for statement in statements.follow_keys(stage, rows, values):
             await self.session.run(statement)
 
-    async def _insert_with_addresses(self, stage: Stage, rows: list[int]) -> None:
+    async def _insert_with_addresses(self, stage: StageTable, rows: list[int]) -> None:
         """Insert rows into a table without a key, and record their new addresses in the stage.
 
         Without a key, a row that a trigger alters can only be found by its address.
@@ -130,7 +130,7 @@ class LiveRows:
             if stage.table.triggers and stage.key and len(await self.read(stage, rows, "true")) < len(rows):
                 raise SuppressedError("a trigger gives each inserted row a new key")
 
-    async def _use_path(self, stage: Stage) -> None:
+    async def _use_path(self, stage: StageTable) -> None:
         """Set the search_path that this table's triggers need, if the stage has one of its own."""
         if stage.search_path:
             await self.session.configure({"search_path": stage.search_path}, local=True)
@@ -191,21 +191,21 @@ class LiveRows:
             )
         return [(stage, row, await self._obstacle(stage, error))]
 
-    async def _obstacle(self, stage: Stage, error: psycopg.Error) -> Obstacle:
+    async def _obstacle(self, stage: StageTable, error: psycopg.Error) -> RowObstacle:
         """Translate the error of one row's write into its obstacle: the outcome, the reason, the columns at fault."""
         if isinstance(error, SuppressedError):
             return error.obstacle
-        outcome = _BY_SQLSTATE.get(error.sqlstate or "", Outcome.REJECTED)
+        outcome = _BY_SQLSTATE.get(error.sqlstate or "", RowOutcome.REJECTED)
         name, columns = error.diag.constraint_name, NO_COLUMNS
         if name:
             if (stage, name) not in self._constraints:
                 self._constraints[stage, name] = await constraint_columns(self.session, stage.table, name)
             columns = self._constraints[stage, name]
         if any(key.name == name and key.child is not stage.table for key in stage.table.referrers):
-            outcome = Outcome.KEPT_NEWER  # other rows reference the value that it has now
-        return Obstacle(outcome, error_text(error), columns)
+            outcome = RowOutcome.KEPT_NEWER  # other rows reference the value that it has now
+        return RowObstacle(outcome, error_text(error), columns)
 
-    async def name(self, stage: Stage, row: int) -> str:
+    async def name(self, stage: StageTable, row: int) -> str:
         """Name a staged row for a message, by its table and its key, or without a key by its first values."""
         values = ", ".join(shortened(stage.original(name)) for name in stage.key or stage.writable[:3])
         (found,) = await self.session.rows(f"SELECT {values} FROM {stage.sql} s WHERE n = {row}")
@@ -227,7 +227,7 @@ def size(batch: Batch) -> int:
     return sum(map(len, batch.values()))
 
 
-def old_values(stage: Stage, columns: Collection[str]) -> dict[str, str]:
+def old_values(stage: StageTable, columns: Collection[str]) -> dict[str, str]:
     """Return for each of these columns the SQL for its BEFORE value, as the ``values`` of an update."""
     return {name: stage.before(name) for name in columns}
 
@@ -240,7 +240,7 @@ def _halves(batch: Batch) -> list[Batch]:
     return [{stage: rows[: len(rows) // 2]}, {stage: rows[len(rows) // 2 :]}]
 
 
-def references(key: ForeignKey, child: Stage, parent: Stage, side: Side, alias: str = "c") -> str:
+def references(key: ForeignKey, child: StageTable, parent: StageTable, side: Side, alias: str = "c") -> str:
     """Return the SQL condition that the staged row ``alias`` references the staged parent ``p`` by ``key``.
 
     ``side`` chooses the images that are compared, such as `Stage.before`.
@@ -252,7 +252,7 @@ def references(key: ForeignKey, child: Stage, parent: Stage, side: Side, alias: 
     )
 
 
-def _neighbours(stage: Stage, rows: Collection[int], side: Side, *, up: bool) -> list[tuple[Stage, str]]:
+def _neighbours(stage: StageTable, rows: Collection[int], side: Side, *, up: bool) -> list[tuple[StageTable, str]]:
     """Return for each foreign key the other stage, and a query for the parents (``up``) or children of ``rows``."""
     own, wanted = "cp" if up else "pc"
     queries = []
@@ -263,14 +263,14 @@ def _neighbours(stage: Stage, rows: Collection[int], side: Side, *, up: bool) ->
     return queries
 
 
-async def related(session: Session, source: Stage, rows: Collection[int], target: Stage) -> set[int]:
+async def related(session: UndoSession, source: StageTable, rows: Collection[int], target: StageTable) -> set[int]:
     """Return the rows of ``target`` that are parents or children of these ``rows``, before or after the transaction.
 
     If no foreign key connects the two stages, all rows of ``target`` are returned.
     """
     queries = [
         query
-        for side in (Stage.before, Stage.after)
+        for side in (StageTable.before, StageTable.after)
         for up in (True, False)
         for other, query in _neighbours(source, rows, side, up=up)
         if other is target
@@ -279,16 +279,16 @@ async def related(session: Session, source: Stage, rows: Collection[int], target
 
 
 async def deleted_relatives(
-    session: Session, stage: Stage, rows: set[int], *, up: bool, kinds: str = DELETED
-) -> dict[Stage, set[int]]:
+    session: UndoSession, stage: StageTable, rows: set[int], *, up: bool, kinds: str = DELETED
+) -> dict[StageTable, set[int]]:
     """Return by stage the deleted ancestors (``up``) or descendants that ``rows`` had before the transaction.
 
     ``kinds`` names the kinds of rows to follow and return, if these are more than the deleted ones.
     """
-    found: dict[Stage, set[int]] = defaultdict(set)
+    found: dict[StageTable, set[int]] = defaultdict(set)
     waiting = [(stage, rows)] if rows else []
     while waiting:
-        for other, query in _neighbours(*waiting.pop(), Stage.before, up=up):
+        for other, query in _neighbours(*waiting.pop(), StageTable.before, up=up):
             if new := set(await session.column(f"{query} AND strpos('{kinds}', kind) > 0")) - found[other]:
                 found[other] |= new
                 waiting.append((other, new))

@@ -24,22 +24,22 @@ from threefold.features.undo.merge import (
     UNTOUCHED,
     UPDATED,
     Columns,
-    Obstacle,
+    RowObstacle,
     TablePlan,
 )
-from threefold.features.undo.records_results import Outcome
+from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.tables import ForeignKey, reachable
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.undo_session import UndoSession
 from threefold.features.undo.write import screening, statements
 from threefold.features.undo.write.live_rows import LiveRows, SuppressedError, old_values, references
 from threefold.features.undo.write.screening import Screen
-from threefold.features.undo.write.stage import Batch, Stage, among
+from threefold.features.undo.write.stage import Batch, StageTable, among
 
-Family = frozenset[tuple[Stage, int]]  # rows that are connected by references
-Parts = dict[tuple[Stage, Columns], list[int]]
+Family = frozenset[tuple[StageTable, int]]  # rows that are connected by references
+Parts = dict[tuple[StageTable, Columns], list[int]]
 
 
-def different_rows(stage: Stage) -> str:
+def different_rows(stage: StageTable) -> str:
     """Return the SQL condition that the deleted row ``c`` is another row than a created one with the same key.
 
     That is so if its key includes a reference to a parent that the transaction has deleted or given another key. The
@@ -47,17 +47,17 @@ def different_rows(stage: Stage) -> str:
     """
     had = (
         f"EXISTS (SELECT FROM {parent.sql} p WHERE (p.kind = '{DELETED}' OR {_moved(key, parent)}) "
-        f"AND {references(key, stage, parent, Stage.before)})"
+        f"AND {references(key, stage, parent, StageTable.before)})"
         for key, parent in stage.moving_parents
         if key.columns.keys() <= set(stage.key)
     )
     return " OR ".join(had) or "false"
 
 
-def has_moved_parent(stage: Stage) -> str:
+def has_moved_parent(stage: StageTable) -> str:
     """Return the SQL condition that the old reference of row ``s`` is the key that a parent has got since."""
 
-    def side(each: Stage, name: str, alias: str) -> str:
+    def side(each: StageTable, name: str, alias: str) -> str:
         """Return SQL for the BEFORE value of a column of the child ``s``, or for the AFTER value of a parent's."""
         return each.before(name, alias) if alias == "s" else each.after(name, alias)
 
@@ -70,7 +70,7 @@ def has_moved_parent(stage: Stage) -> str:
     return " OR ".join(found) or "false"
 
 
-async def find_reassigned(session: Session, stage: Stage) -> None:
+async def find_reassigned(session: UndoSession, stage: StageTable) -> None:
     """Find the rows whose reference kept its value while the transaction gave that key to another parent.
 
     For example, after customers 1 and 2 have exchanged their ids, an order that still has customer_id 1 belongs to the
@@ -92,13 +92,13 @@ async def find_reassigned(session: Session, stage: Stage) -> None:
                 UPDATE {stage.sql} c SET kind = '{UPDATED}', {same_values}
                 WHERE (kind = '{UNTOUCHED}' OR {stage.before(own, "c")} = {stage.after(own, "c")})
                   AND EXISTS (SELECT FROM {parent.sql} p WHERE {_differs(parent, [other])}
-                              AND {references(key, stage, parent, Stage.after)}) RETURNING n"""):
+                              AND {references(key, stage, parent, StageTable.after)}) RETURNING n"""):
                 stage.rows[UPDATED].add(row)
                 stage.reassigned.setdefault(own, set()).add(row)
     stage.changed = tuple(name for name in stage.writable if name in carried or name in stage.changed)
 
 
-async def mark_reassigned(live: LiveRows, stage: Stage, states: dict[int, str]) -> None:
+async def mark_reassigned(live: LiveRows, stage: StageTable, states: dict[int, str]) -> None:
     """Correct the state (merge.py) of each reassigned reference in ``states``, which its value alone cannot show.
 
     A reference with another value than AFTER is newer work. Otherwise it must be set back if it does not lead to its
@@ -114,24 +114,30 @@ async def mark_reassigned(live: LiveRows, stage: Stage, states: dict[int, str]) 
             states[row] = states[row][:place] + state + states[row][place + 1 :]
 
 
-def for_insert(plans: Mapping[Stage, TablePlan], stage: Stage, batch: Batch) -> Iterator[Screen]:
+def for_insert(plans: Mapping[StageTable, TablePlan], stage: StageTable, batch: Batch) -> Iterator[Screen]:
     """Return queries for the rows of ``batch`` that, once inserted, would not reference their old parent."""
     return _screens(plans, stage, f"{stage.sql} s", batch[stage], _written(stage, stage.places))
 
 
-def for_update(plans: Mapping[Stage, TablePlan], columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
+def for_update(
+    plans: Mapping[StageTable, TablePlan], columns: Columns, stage: StageTable, batch: Batch
+) -> Iterator[Screen]:
     """Return queries for the rows of ``batch`` that would miss their old parent if ``columns`` were set back."""
     screens = _screens(plans, stage, stage.joined, batch[stage], _written(stage, columns))
     return ((query, obstacle) for query, obstacle in screens if columns & obstacle.columns)
 
 
-def _written(stage: Stage, columns: Collection[str]) -> Callable[[str], str]:
+def _written(stage: StageTable, columns: Collection[str]) -> Callable[[str], str]:
     """Return a function that gives the SQL for a column's value in a row once these ``columns`` are set back."""
     return lambda name: stage.cast(name, stage.before(name)) if name in columns else stage.table.columns[name].typed()
 
 
 def _screens(
-    plans: Mapping[Stage, TablePlan], stage: Stage, source: str, rows: Sequence[int], value: Callable[[str], str]
+    plans: Mapping[StageTable, TablePlan],
+    stage: StageTable,
+    source: str,
+    rows: Sequence[int],
+    value: Callable[[str], str],
 ) -> Iterator[Screen]:
     """Yield for each foreign key to changed keys a query for the ``rows`` that would miss their old parent.
 
@@ -141,9 +147,9 @@ def _screens(
     """
     for key, parent in stage.moving_parents:
         columns = parent.table.columns
-        is_old = references(key, stage, parent, Stage.before, alias="s")
+        is_old = references(key, stage, parent, StageTable.before, alias="s")
         has_key = " AND ".join(columns[other].equals(value(own), "o") for own, other in key.columns.items())
-        returned = plans[parent].outcomes[Outcome.INSERTED_BACK] if parent in plans else set()
+        returned = plans[parent].outcomes[RowOutcome.INSERTED_BACK] if parent in plans else set()
         whole = " AND ".join(
             f"{columns[name].text('o')} IS NOT DISTINCT FROM {parent.before(name, 'p')}" for name in parent.writable
         )
@@ -156,23 +162,23 @@ def _screens(
         taken = f"""SELECT s.n FROM {source} JOIN ({parent.sql} p JOIN {live_row}) ON {has_key}
             WHERE {among(rows)} AND {_moved(key, parent)} AND ({is_old}) IS NOT TRUE"""
         reason = f"the row of {parent.table.name} that it referenced does not have its old key"
-        obstacle = Obstacle(Outcome.PARENT_GONE, reason, frozenset(key.columns))
+        obstacle = RowObstacle(RowOutcome.PARENT_GONE, reason, frozenset(key.columns))
         yield f"{elsewhere} UNION {replaced} UNION {taken}", obstacle
 
 
-def _moved(key: ForeignKey, parent: Stage) -> str:
+def _moved(key: ForeignKey, parent: StageTable) -> str:
     """Return the SQL condition that the key of parent ``p`` is changed by the transaction or by the undo's cascade."""
     carried = set[int]().union(*(parent.reassigned.get(name, ()) for name in key.columns.values()))
     return f"({_differs(parent, key.columns.values())} OR {among(carried, 'p')})"
 
 
-def _differs(parent: Stage, columns: Collection[str]) -> str:
+def _differs(parent: StageTable, columns: Collection[str]) -> str:
     """Return the SQL condition that the transaction has updated one of these ``columns`` in the staged row ``p``."""
     differ = " OR ".join(f"{parent.before(name, 'p')} IS DISTINCT FROM {parent.after(name, 'p')}" for name in columns)
     return f"p.kind = '{UPDATED}' AND ({differ})"
 
 
-async def write_linked(live: LiveRows, plans: Mapping[Stage, TablePlan], blocked: Batch) -> None:
+async def write_linked(live: LiveRows, plans: Mapping[StageTable, TablePlan], blocked: Batch) -> None:
     """Set back ``blocked`` rows that reference each other, each connected group within one statement."""
     if families := await _families(live, blocked):
         await _write(live, plans, families)
@@ -185,7 +191,7 @@ async def _families(live: LiveRows, blocked: Batch) -> list[Family]:
         for key, parent in child.parents:
             if rows and blocked.get(parent):
                 query = f"""SELECT c.n, p.n FROM {child.sql} c, {parent.sql} p WHERE {among(rows, "c")}
-                    AND {among(blocked[parent], "p")} AND {references(key, child, parent, Stage.before)}"""
+                    AND {among(blocked[parent], "p")} AND {references(key, child, parent, StageTable.before)}"""
                 for own, other in await live.session.rows(query):
                     links[child, own].append((parent, other))
                     links[parent, other].append((child, own))
@@ -195,7 +201,7 @@ async def _families(live: LiveRows, blocked: Batch) -> list[Family]:
     return families
 
 
-async def _write(live: LiveRows, plans: Mapping[Stage, TablePlan], families: Sequence[Family]) -> None:
+async def _write(live: LiveRows, plans: Mapping[StageTable, TablePlan], families: Sequence[Family]) -> None:
     """Set back these groups of connected rows in one statement, and record the written rows in ``plans``.
 
     A group that fails, for example because a newer row references its key, is found by halving and stays unwritten.
@@ -211,7 +217,7 @@ async def _write(live: LiveRows, plans: Mapping[Stage, TablePlan], families: Seq
         await _write(live, plans, families[middle:])
 
 
-async def _write_parts(live: LiveRows, plans: Mapping[Stage, TablePlan], parts: Parts) -> None:
+async def _write_parts(live: LiveRows, plans: Mapping[StageTable, TablePlan], parts: Parts) -> None:
     """Set back the rows of several tables in one statement, and check that each keeps the right parent.
 
     ``parts`` has the rows for each stage and set of columns. Raises SuppressedError if a row would end under another

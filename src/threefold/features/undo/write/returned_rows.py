@@ -28,17 +28,17 @@ from threefold.features.undo.merge import (
     by_columns,
     with_state,
 )
-from threefold.features.undo.records_results import Outcome
+from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives, old_values, references, related
-from threefold.features.undo.write.stage import Stage, among
+from threefold.features.undo.write.stage import StageTable, among
 from threefold.features.undo.write.triggers import TriggerEffects
 
-Cells = dict[Stage, dict[int, Columns]]
+Cells = dict[StageTable, dict[int, Columns]]
 _DEFAULT: Final = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = $1 AND adnum = $2"
 
 
-async def counters_to_restart(live: LiveRows, plans: Mapping[Stage, TablePlan], effects: TriggerEffects) -> Cells:
+async def counters_to_restart(live: LiveRows, plans: Mapping[StageTable, TablePlan], effects: TriggerEffects) -> Cells:
     """Find the values in returned rows that triggers must recompute, because the old values no longer fit.
 
     These are the columns that triggers write in a row that was inserted again, if one of its descendants is missing or
@@ -47,24 +47,24 @@ async def counters_to_restart(live: LiveRows, plans: Mapping[Stage, TablePlan], 
     """
     cells: Cells = defaultdict(dict)
     for (source, target), columns in effects.columns.items():
-        if returned := plans[target].outcomes[Outcome.INSERTED_BACK]:
+        if returned := plans[target].outcomes[RowOutcome.INSERTED_BACK]:
             different = await _not_as_before(live, source, plans[source], effects.left[source])
             for row in (await deleted_relatives(live.session, source, different, up=True))[target] & returned:
                 cells[target][row] = cells[target].get(row, NO_COLUMNS) | columns
     return cells
 
 
-async def _not_as_before(live: LiveRows, stage: Stage, plan: TablePlan, left: Mapping[int, Columns]) -> set[int]:
+async def _not_as_before(live: LiveRows, stage: StageTable, plan: TablePlan, left: Mapping[int, Columns]) -> set[int]:
     """Return the updated and deleted rows of one table that the write has not brought back to their old state.
 
     Rows that were not chosen are among them. The columns in ``left`` are left to triggers, and may differ.
     """
     found = await _differing(live, stage, stage.chosen(UPDATED))
     same = {row for row, columns in found.items() if columns <= left.get(row, NO_COLUMNS)}
-    return stage.rows[UPDATED] - same | stage.rows[DELETED] - plan.outcomes[Outcome.INSERTED_BACK]
+    return stage.rows[UPDATED] - same | stage.rows[DELETED] - plan.outcomes[RowOutcome.INSERTED_BACK]
 
 
-async def _differing(live: LiveRows, stage: Stage, rows: Collection[int]) -> dict[int, Columns]:
+async def _differing(live: LiveRows, stage: StageTable, rows: Collection[int]) -> dict[int, Columns]:
     """Return for each of these rows that exists the columns in which its live row differs from its BEFORE image."""
     names = stage.writable
     states = await live.read(stage, rows, statements.states_against_before(stage))
@@ -88,7 +88,7 @@ async def restart_counters(live: LiveRows, cells: Cells) -> None:
                 )
 
 
-async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, TablePlan]) -> bool:
+async def adopt_recreated(live: LiveRows, stage: StageTable, plans: Mapping[StageTable, TablePlan]) -> bool:
     """Count a deleted row as returned if a trigger has recreated it for its returned parent.
 
     An example is an empty profile that a trigger adds for each inserted user. No other transaction can have created
@@ -97,7 +97,7 @@ async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, Ta
     """
     plan, adopted = plans[stage], False
     for (key, parent), unique in product(stage.parents, stage.table.uniques):
-        returned = plans[parent].outcomes[Outcome.INSERTED_BACK] if parent.table.triggers and key.enforced else ()
+        returned = plans[parent].outcomes[RowOutcome.INSERTED_BACK] if parent.table.triggers and key.enforced else ()
         if (
             plan.to_insert
             and returned
@@ -110,8 +110,8 @@ async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, Ta
             rows = await live.session.column(f"""
                 UPDATE {stage.sql} c SET {", ".join(f"k{stage.places[c]} = {stage.live(c)}" for c in stage.key)}
                 FROM {stage.table.only} t, {parent.sql} p WHERE {among(plan.to_insert, "c")} AND {same}
-                    AND {among(returned, "p")} AND {references(key, stage, parent, Stage.before)} RETURNING c.n""")
-            plan.mark(rows, Outcome.INSERTED_BACK)
+                    AND {among(returned, "p")} AND {references(key, stage, parent, StageTable.before)} RETURNING c.n""")
+            plan.mark(rows, RowOutcome.INSERTED_BACK)
             other_key = f"NOT ({statements.equals(stage, stage.key, stage.before)})"
             await live.attempt(live.update(stage, rows, old_values(stage, stage.key), other_key))
             adopted |= bool(rows)
@@ -119,14 +119,14 @@ async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, Ta
 
 
 async def write_old_values(
-    live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]
+    live: LiveRows, stage: StageTable, plan: TablePlan, restarted: Mapping[int, Columns]
 ) -> dict[int, Columns]:
     """Give returned rows their old values again in the columns that triggers have changed since the insert.
 
     The ``restarted`` counters, and the columns that the application's rules fill, are skipped. Returns for each row the
     columns in which triggers do not allow the old value.
     """
-    differing = await _differing(live, stage, plan.outcomes[Outcome.INSERTED_BACK])
+    differing = await _differing(live, stage, plan.outcomes[RowOutcome.INSERTED_BACK])
     own = frozenset(stage.insert_values)
     wanted = {row: rest for row, each in differing.items() if (rest := each - own - restarted.get(row, NO_COLUMNS))}
     for columns, rows in by_columns(wanted).items():
@@ -137,7 +137,10 @@ async def write_old_values(
 
 
 async def write_own_values(
-    live: LiveRows, plans: Mapping[Stage, TablePlan], effects: TriggerEffects, states: Mapping[Stage, Mapping[int, str]]
+    live: LiveRows,
+    plans: Mapping[StageTable, TablePlan],
+    effects: TriggerEffects,
+    states: Mapping[StageTable, Mapping[int, str]],
 ) -> None:
     """Give children their own old values where a trigger has copied the parent's old value over them.
 
@@ -161,7 +164,7 @@ async def write_own_values(
                 plans[target].mark_updated(rows, own)
 
 
-async def _accepts(live: LiveRows, stage: Stage, row: int, column: str) -> bool:
+async def _accepts(live: LiveRows, stage: StageTable, row: int, column: str) -> bool:
     """Try whether one column of a row keeps its old value when that is written, and roll the trial back."""
     async with live.trial():
         await live.attempt(live.update(stage, [row], old_values(stage, [column])))

@@ -7,8 +7,8 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
-from threefold.features.undo.tables import Table
-from threefold.features.undo.undo_session import LacksPrivileges, Session
+from threefold.features.undo.tables import UserTable
+from threefold.features.undo.undo_session import LacksPrivileges, UndoSession
 from threefold.kernel.output.sql_text import identifier
 
 # Locking a row needs UPDATE, and so does the correction of a returned row.
@@ -34,7 +34,7 @@ _ABLE_ROLE: Final = """
     ORDER BY rolsuper, r.oid NOT IN (SELECT relowner FROM needed), r.oid LIMIT 1"""
 
 
-async def check_rights(session: Session, kinds: Mapping[Table, Collection[str]]) -> None:
+async def check_rights(session: UndoSession, kinds: Mapping[UserTable, Collection[str]]) -> None:
     """Raise LacksPrivileges unless the role can take back the changes that ``kinds`` names for each table.
 
     No GRANT is proposed for a replication role: the password of Threefold's own role is stored, so it must not write.
@@ -61,18 +61,18 @@ async def check_rights(session: Session, kinds: Mapping[Table, Collection[str]])
     raise LacksPrivileges(message, role=await _able_role(session, needed), remedy="" if replicates else remedy)
 
 
-async def _able_role(session: Session, needed: Mapping[Table, set[str]]) -> str:
+async def _able_role(session: UndoSession, needed: Mapping[UserTable, set[str]]) -> str:
     """Return the name of a role that can log in and has the ``needed`` privileges, to propose it, or ""."""
     pairs = [(table.oid, privilege) for table, privileges in needed.items() for privilege in privileges]
     return await session.value(_ABLE_ROLE, [oid for oid, _ in pairs], [privilege for _, privilege in pairs]) or ""
 
 
-def _needed(kinds: Mapping[Table, Collection[str]]) -> dict[Table, set[str]]:
+def _needed(kinds: Mapping[UserTable, Collection[str]]) -> dict[UserTable, set[str]]:
     """Return the privileges that are needed on each table to take back these kinds of changes.
 
     Removing created rows also needs SELECT on the tables that reference them.
     """
-    needed: dict[Table, set[str]] = defaultdict(set)
+    needed: dict[UserTable, set[str]] = defaultdict(set)
     for table, changes in kinds.items():
         for kind in changes:
             needed[table] |= _NEEDED[kind]

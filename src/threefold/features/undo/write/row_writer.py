@@ -23,26 +23,26 @@ from threefold.features.undo.merge import (
     INSERTED,
     NO_COLUMNS,
     Columns,
-    Obstacle,
+    RowObstacle,
     TablePlan,
     by_columns,
     with_state,
 )
-from threefold.features.undo.records_results import Outcome
+from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.write import moved_keys, screening, statements
 from threefold.features.undo.write.live_rows import SUPPRESSED, Action, LiveRows, SuppressedError, old_values, size
 from threefold.features.undo.write.moved_keys import write_linked
 from threefold.features.undo.write.side_effects import row_statistics
-from threefold.features.undo.write.stage import Batch, Stage, among, in_order
+from threefold.features.undo.write.stage import Batch, StageTable, among, in_order
 from threefold.kernel.output.sql_text import identifier
 
 _ATTEMPTS: Final = 5  # each leaves out the rows that failed in the one before
 
 
-Screens = Callable[[Stage, Batch], Iterable[screening.Screen]]
+Screens = Callable[[StageTable, Batch], Iterable[screening.Screen]]
 
 
-async def write_swapped(live: LiveRows, stage: Stage, plan: TablePlan) -> None:
+async def write_swapped(live: LiveRows, stage: StageTable, plan: TablePlan) -> None:
     """Set back the rows of ``plan`` that block each other, because each holds the old unique value of another.
 
     For example, two rows have exchanged their positions 1 and 2, so neither can be updated first.
@@ -51,7 +51,7 @@ async def write_swapped(live: LiveRows, stage: Stage, plan: TablePlan) -> None:
     taken = {
         row: obstacle.columns if obstacle.columns in indexes else columns & obstacle.columns
         for row, columns in plan.to_update.items()
-        if (obstacle := plan.obstacles.get(row)) and obstacle.outcome is Outcome.KEY_TAKEN
+        if (obstacle := plan.obstacles.get(row)) and obstacle.outcome is RowOutcome.KEY_TAKEN
     }
     for columns, blocked in by_columns(taken).items():
         rows = await live.session.column(_in_each_others_way(stage, columns, blocked))
@@ -66,14 +66,14 @@ async def write_swapped(live: LiveRows, stage: Stage, plan: TablePlan) -> None:
             rows = written
 
 
-def _in_each_others_way(stage: Stage, columns: Columns, rows: list[int]) -> str:
+def _in_each_others_way(stage: StageTable, columns: Columns, rows: list[int]) -> str:
     """Return a query for those ``rows`` whose old value in ``columns`` is the new one of another, or the reverse."""
     before, after = (f"ARRAY[{', '.join(map(side, sorted(columns)))}]" for side in (stage.before, stage.after))
     return f"""WITH r AS (SELECT n, {before} AS old, {after} AS new FROM {stage.sql} s WHERE {among(rows)})
         SELECT n FROM r WHERE old IN (SELECT new FROM r) UNION SELECT n FROM r WHERE new IN (SELECT old FROM r)"""
 
 
-async def _write_in_two_steps(live: LiveRows, stage: Stage, columns: Columns, rows: list[int]) -> list[int]:
+async def _write_in_two_steps(live: LiveRows, stage: StageTable, columns: Columns, rows: list[int]) -> list[int]:
     """Set back exchanged unique values, by first giving the rows temporary values and then their old ones.
 
     Returns the rows that can be written. Unless these are all of ``rows``, everything is rolled back.
@@ -100,7 +100,7 @@ async def _write_in_two_steps(live: LiveRows, stage: Stage, columns: Columns, ro
     return written
 
 
-async def _temporary_value(live: LiveRows, stage: Stage, name: str, *, null: bool) -> str:
+async def _temporary_value(live: LiveRows, stage: StageTable, name: str, *, null: bool) -> str:
     """Return SQL for a temporary value of the column ``name`` that no other row is likely to have.
 
     With ``null`` it is NULL, if the column allows that and is neither a key nor referenced.
@@ -121,13 +121,13 @@ async def _temporary_value(live: LiveRows, stage: Stage, name: str, *, null: boo
     return f"('0' || s.n || {stage.after(name)})" if unlimited else "('~' || s.n)"
 
 
-class Writer:
+class RowWriter:
     """Writes what the plans of all tables ask for, and records in them what was written and what is blocked.
 
     With ``lenient``, as in a trial, any error but a lock timeout only skips its row.
     """
 
-    def __init__(self, live: LiveRows, plans: Mapping[Stage, TablePlan], *, lenient: bool = False) -> None:
+    def __init__(self, live: LiveRows, plans: Mapping[StageTable, TablePlan], *, lenient: bool = False) -> None:
         """Sort the tables of ``plans`` into the groups in whose order they are written. Nothing is written yet."""
         self._live = live
         self._plans = plans
@@ -168,7 +168,7 @@ class Writer:
         for group in reversed(self.groups):
             await self._remove(group)
 
-    async def _update_table(self, stage: Stage) -> None:
+    async def _update_table(self, stage: StageTable) -> None:
         """Try the pending updates of one table, including those of rows that have exchanged unique values.
 
         References to the table's own changed keys come last, because the cascade from these keys sets most of them.
@@ -180,7 +180,7 @@ class Writer:
                 await self._update(stage, columns, rows)
             await write_swapped(self._live, stage, plan)
 
-    async def insert(self, group: Sequence[Stage]) -> None:
+    async def insert(self, group: Sequence[StageTable]) -> None:
         """Insert the pending deleted rows of a group of tables again, and record the obstacles of those that fail.
 
         Rows with an obstacle of their own are tried apart, so that the others can reference each other.
@@ -189,16 +189,18 @@ class Writer:
         async def write(batch: Batch) -> None:
             """Insert one batch of rows, and record them as inserted again."""
             await self._live.insert(batch)
-            self._mark(batch, Outcome.INSERTED_BACK)
+            self._mark(batch, RowOutcome.INSERTED_BACK)
 
-        apart = {stage: self._blocked(stage, Outcome.KEY_TAKEN, Outcome.REJECTED) for stage in group}
+        apart = {stage: self._blocked(stage, RowOutcome.KEY_TAKEN, RowOutcome.REJECTED) for stage in group}
         for choose in (set.difference, set.intersection):
             batch = {stage: sorted(choose(self._plans[stage].to_insert, apart[stage])) for stage in group}
             if any(stage.moving_parents for stage in group):
                 await self._screen(batch, partial(moved_keys.for_insert, self._plans))
             await self._write(batch, write, screening.for_insert)
 
-    async def _update(self, stage: Stage, columns: Columns, rows: list[int], unguarded: Columns = NO_COLUMNS) -> None:
+    async def _update(
+        self, stage: StageTable, columns: Columns, rows: list[int], unguarded: Columns = NO_COLUMNS
+    ) -> None:
         """Set these ``columns`` of the ``rows`` back where they still equal AFTER, and record the result in the plan.
 
         The columns in ``unguarded`` are written without that comparison, because the undo's own cascade has changed
@@ -225,7 +227,7 @@ class Writer:
             for rest, again in by_columns({row: pending[row] & columns for row in missed if row in pending}).items():
                 await self._update(stage, rest, again, cascaded)
 
-    async def _compare_again(self, stage: Stage, rows: set[int], cascaded: Columns) -> None:
+    async def _compare_again(self, stage: StageTable, rows: set[int], cascaded: Columns) -> None:
         """Find out what became of rows that an UPDATE did not match, and adjust the plan.
 
         The rows are locked, so a cascade or a trigger has changed them. A column that has its old value counts as
@@ -241,26 +243,26 @@ class Writer:
                     plan.mark_updated([row], back)
                 plan.cancel(row, wanted - cascaded - with_state(stage.changed, states[row], AS_AFTER))
 
-    async def _remove(self, group: Sequence[Stage]) -> None:
+    async def _remove(self, group: Sequence[StageTable]) -> None:
         """Delete the created rows of a group of tables that the plans remove, unless other rows depend on them."""
 
         async def write(batch: Batch) -> None:
             """Delete the rows of one batch that no remaining row references, and record them as removed."""
             if unreferenced := await self._screen(dict(batch), screening.for_removal):
                 await _remove_created(self._live, unreferenced, self._plans)
-                self._mark(unreferenced, Outcome.REMOVED)
+                self._mark(unreferenced, RowOutcome.REMOVED)
 
         for stage in group:  # a trigger may have removed some already
             plan = self._plans[stage]
             present = await self._live.read(stage, plan.to_remove, "true")
-            plan.mark(list(plan.to_remove - present.keys()), Outcome.REMOVED)
+            plan.mark(list(plan.to_remove - present.keys()), RowOutcome.REMOVED)
         await self._isolate({stage: sorted(self._plans[stage].to_remove) for stage in group}, write)
 
     async def _update_together(self) -> None:
         """Try the updates that foreign keys block again, with each key and its references in one statement."""
         batch: Batch = {stage: [] for stage in self._plans}
         for stage, plan in self._plans.items():
-            batch[stage] += self._blocked(stage, Outcome.PARENT_GONE, Outcome.KEPT_NEWER) & plan.to_update.keys()
+            batch[stage] += self._blocked(stage, RowOutcome.PARENT_GONE, RowOutcome.KEPT_NEWER) & plan.to_update.keys()
         await write_linked(self._live, self._plans, batch)
 
     async def _update_other_columns(self) -> None:
@@ -276,7 +278,7 @@ class Writer:
                 trying = {row: each for row, each in trying.items() if each <= plan.to_update.get(row, frozenset())}
             plan.obstacles.update(first)
 
-    async def _find_causes(self, stage: Stage, blocked: Mapping[int, Columns]) -> None:
+    async def _find_causes(self, stage: StageTable, blocked: Mapping[int, Columns]) -> None:
         """Find the columns at fault in blocked rows whose error names none of them, by trying each column alone."""
         obstacles = self._plans[stage].obstacles
         for row, columns in blocked.items():
@@ -284,7 +286,7 @@ class Writer:
                 failing = [name for name in columns if len(columns) > 1 and await self._fails(stage, row, name)]
                 obstacles[row] = replace(obstacles[row], columns=frozenset(failing) or columns)
 
-    async def _fails(self, stage: Stage, row: int, column: str) -> bool:
+    async def _fails(self, stage: StageTable, row: int, column: str) -> bool:
         """Try whether setting back one column of a row causes an error, and roll the trial back."""
         async with self._live.trial():
             return await self._live.attempt(self._live.update(stage, [row], old_values(stage, [column]))) is not None
@@ -315,7 +317,7 @@ class Writer:
         before = -1
         while before != (before := size(batch)):
             for stage in list(batch):
-                found: dict[int, Obstacle] = {}
+                found: dict[int, RowObstacle] = {}
                 for query, obstacle in reversed(list(screens(stage, batch))):
                     found |= dict.fromkeys(await self._live.session.column(query), obstacle)
                 self._plans[stage].obstacles.update(found)
@@ -324,17 +326,17 @@ class Writer:
                     del batch[stage]
         return batch
 
-    def _blocked(self, stage: Stage, *outcomes: Outcome) -> set[int]:
+    def _blocked(self, stage: StageTable, *outcomes: RowOutcome) -> set[int]:
         """Return the rows of one table whose recorded obstacle has one of these ``outcomes``."""
         return {row for row, obstacle in self._plans[stage].obstacles.items() if obstacle.outcome in outcomes}
 
-    def _mark(self, batch: Batch, outcome: Outcome) -> None:
+    def _mark(self, batch: Batch, outcome: RowOutcome) -> None:
         """Record in the plans that the rows of ``batch`` were inserted or removed, as ``outcome`` says."""
         for stage, rows in batch.items():
             self._plans[stage].mark(rows, outcome)
 
 
-async def _remove_created(live: LiveRows, batch: Batch, stages: Collection[Stage]) -> None:
+async def _remove_created(live: LiveRows, batch: Batch, stages: Collection[StageTable]) -> None:
     """Delete created rows, unless a trigger would delete other rows with them, as it may where no foreign key exists.
 
     In that case it raises SuppressedError after the delete, and the caller rolls the delete back.
@@ -345,10 +347,10 @@ async def _remove_created(live: LiveRows, batch: Batch, stages: Collection[Stage
     before = await _other_rows_deleted(live, stages)
     await live.delete(batch)
     if any(rows > before.get(oid, 0) for oid, rows in (await _other_rows_deleted(live, stages)).items()):
-        raise SuppressedError("a trigger would delete other rows with it", Outcome.KEPT_NEWER)
+        raise SuppressedError("a trigger would delete other rows with it", RowOutcome.KEPT_NEWER)
 
 
-async def _other_rows_deleted(live: LiveRows, stages: Collection[Stage]) -> dict[int, int]:
+async def _other_rows_deleted(live: LiveRows, stages: Collection[StageTable]) -> dict[int, int]:
     """Return for each table a number that grows when this transaction deletes a row other than a created one."""
     counts = {oid: deleted - inserted for oid, (inserted, _, deleted) in (await row_statistics(live.session)).items()}
     for stage in stages:
@@ -359,18 +361,18 @@ async def _other_rows_deleted(live: LiveRows, stages: Collection[Stage]) -> dict
     return counts
 
 
-def _changes_referenced_key(stage: Stage) -> bool:
+def _changes_referenced_key(stage: StageTable) -> bool:
     """Tell whether the transaction has changed a column of this table that a foreign key references."""
     return any(name in stage.changed for key in stage.table.referrers for name in key.columns.values())
 
 
-def _own_references(stage: Stage) -> Columns:
+def _own_references(stage: StageTable) -> Columns:
     """Return the columns by which a table references its own changed keys with ON UPDATE CASCADE."""
     keys = [key for key, parent in stage.moving_parents if parent is stage and key.on_update == "c"]
     return frozenset(own for key in keys for own in key.columns if own not in key.columns.values())
 
 
-def _cascaded_columns(stage: Stage) -> Columns:
+def _cascaded_columns(stage: StageTable) -> Columns:
     """Return the columns of a table that ON UPDATE CASCADE writes when the undo sets its parents' keys back."""
     keys = [(key, parent) for key, parent in stage.parents if key.on_update == "c"]
     return frozenset(own for key, parent in keys for own, other in key.columns.items() if other in parent.changed)

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
-from threefold.features.undo.merge import Columns, Obstacle
-from threefold.features.undo.records_results import Outcome
-from threefold.features.undo.tables import ForeignKey, Table, Unique
-from threefold.features.undo.write.stage import Batch, Stage, among
+from threefold.features.undo.merge import Columns, RowObstacle
+from threefold.features.undo.records_results import RowOutcome
+from threefold.features.undo.tables import ForeignKey, Unique, UserTable
+from threefold.features.undo.write.stage import Batch, StageTable, among
 
-Screen = tuple[str, Obstacle]  # a query for row numbers, and what these rows meet
+Screen = tuple[str, RowObstacle]  # a query for row numbers, and what these rows meet
 
 
-def for_insert(stage: Stage, batch: Batch) -> Iterator[Screen]:
+def for_insert(stage: StageTable, batch: Batch) -> Iterator[Screen]:
     """Yield queries for the rows of ``batch`` that cannot be inserted: a unique value is taken, or a parent is gone."""
 
     def value(name: str) -> str:
@@ -39,7 +39,7 @@ def for_insert(stage: Stage, batch: Batch) -> Iterator[Screen]:
             yield query, _parent_gone(key)
 
 
-def for_update(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
+def for_update(columns: Columns, stage: StageTable, batch: Batch) -> Iterator[Screen]:
     """Yield queries for the rows whose ``columns`` cannot be set back: a unique value is taken, or a parent is gone."""
 
     def value(name: str) -> str:
@@ -58,7 +58,7 @@ def for_update(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]
 
 
 def for_key_change(
-    columns: Columns, stage: Stage, batch: Batch, together: Callable[[ForeignKey], Batch] | None = None
+    columns: Columns, stage: StageTable, batch: Batch, together: Callable[[ForeignKey], Batch] | None = None
 ) -> Iterator[Screen]:
     """Yield queries for the rows whose key must stay, because other rows reference it without ON UPDATE CASCADE.
 
@@ -71,7 +71,7 @@ def for_key_change(
             yield _referenced(stage, batch, key, _not_among(together(key), key) if together else "true")
 
 
-def for_removal(stage: Stage, batch: Batch) -> Iterator[Screen]:
+def for_removal(stage: StageTable, batch: Batch) -> Iterator[Screen]:
     """Yield queries for the rows of ``batch`` that must not be removed, because a row that stays references them."""
     for key in stage.table.referrers:
         yield _referenced(stage, batch, key, _not_among(batch, key))
@@ -85,15 +85,15 @@ def _not_among(batch: Batch, key: ForeignKey) -> str:
     return "true"
 
 
-def _referenced(stage: Stage, batch: Batch, key: ForeignKey, condition: str) -> Screen:
+def _referenced(stage: StageTable, batch: Batch, key: ForeignKey, condition: str) -> Screen:
     """Return the query, and the obstacle, for rows that a live row ``o`` with this ``condition`` references."""
     exists = f"EXISTS (SELECT FROM {key.child.only} o WHERE {key.joins('o', 't')} AND {condition})"
     query = f"SELECT s.n FROM {stage.joined} WHERE {among(batch[stage])} AND {exists}"
     reason = f"a row of {key.child.name} references it"
-    return query, Obstacle(Outcome.KEPT_NEWER, reason, frozenset(key.columns.values()))
+    return query, RowObstacle(RowOutcome.KEPT_NEWER, reason, frozenset(key.columns.values()))
 
 
-def _exists(table: Table, values: Mapping[str, str], condition: str = "true") -> str:
+def _exists(table: UserTable, values: Mapping[str, str], condition: str = "true") -> str:
     """Return the SQL condition that ``table`` has a live row ``o`` with these column ``values`` and ``condition``."""
     same = " AND ".join(table.columns[name].equals(value, "o") for name, value in values.items())
     return f"EXISTS (SELECT FROM {table.only} o WHERE {same} AND {condition})"
@@ -110,13 +110,13 @@ def _lacks_parent(key: ForeignKey, value: Callable[[str], str]) -> str:
     return f"{given} AND NOT {_exists(key.parent, {other: value(own) for own, other in key.columns.items()})}"
 
 
-def _taken(unique: Unique) -> Obstacle:
+def _taken(unique: Unique) -> RowObstacle:
     """Return the obstacle for a row whose old value in this unique index belongs to another row now."""
     reason = f"another row has this {', '.join(unique.columns)} now"
-    return Obstacle(Outcome.KEY_TAKEN, reason, frozenset(unique.columns))
+    return RowObstacle(RowOutcome.KEY_TAKEN, reason, frozenset(unique.columns))
 
 
-def _parent_gone(key: ForeignKey) -> Obstacle:
+def _parent_gone(key: ForeignKey) -> RowObstacle:
     """Return the obstacle for a row whose old reference by this foreign key leads to no row now."""
     reason = f"{', '.join(key.columns)} references a row of {key.parent.name} that does not exist"
-    return Obstacle(Outcome.PARENT_GONE, reason, frozenset(key.columns))
+    return RowObstacle(RowOutcome.PARENT_GONE, reason, frozenset(key.columns))

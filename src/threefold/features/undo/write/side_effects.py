@@ -6,13 +6,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from typing import Final
 
-from threefold.features.undo.merge import AS_AFTER, NEWER, NO_COLUMNS, Columns, Obstacle, TablePlan, with_state
-from threefold.features.undo.records_results import Outcome
-from threefold.features.undo.tables import Table
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.merge import AS_AFTER, NEWER, NO_COLUMNS, Columns, RowObstacle, TablePlan, with_state
+from threefold.features.undo.records_results import RowOutcome
+from threefold.features.undo.tables import UserTable
+from threefold.features.undo.undo_session import UndoSession
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows
-from threefold.features.undo.write.stage import Stage
+from threefold.features.undo.write.stage import StageTable
 
 RowStatistics = dict[int, tuple[int, ...]]  # a table's OID → rows inserted, updated, deleted
 
@@ -20,10 +20,10 @@ _STATISTICS: Final = """
     SELECT coalesce(pg_partition_root(oid)::oid, oid), sum(pg_stat_get_xact_tuples_inserted(oid))::int8,
            sum(pg_stat_get_xact_tuples_updated(oid))::int8, sum(pg_stat_get_xact_tuples_deleted(oid))::int8
     FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384 GROUP BY 1"""
-_KEPT: Final = Obstacle(Outcome.REJECTED, "a trigger keeps the present value")
+_KEPT: Final = RowObstacle(RowOutcome.REJECTED, "a trigger keeps the present value")
 
 
-async def row_statistics(session: Session, since: RowStatistics | None = None) -> RowStatistics:
+async def row_statistics(session: UndoSession, since: RowStatistics | None = None) -> RowStatistics:
     """Return for each table how many rows this transaction has inserted, updated and deleted.
 
     Writes that were rolled back to a savepoint are included. The earlier result ``since`` is subtracted.
@@ -34,7 +34,7 @@ async def row_statistics(session: Session, since: RowStatistics | None = None) -
     }
 
 
-def unplanned_writes(written: RowStatistics, plans: Mapping[Stage, TablePlan]) -> Iterator[tuple[int, list[str]]]:
+def unplanned_writes(written: RowStatistics, plans: Mapping[StageTable, TablePlan]) -> Iterator[tuple[int, list[str]]]:
     """Yield each table's OID in which more rows were ``written`` than planned, with verbs such as "insert".
 
     Triggers or cascades have made these writes. A table is skipped if attempts have failed in it or rows may have moved
@@ -44,16 +44,16 @@ def unplanned_writes(written: RowStatistics, plans: Mapping[Stage, TablePlan]) -
     for oid, counts in written.items():
         partitioned, plan = by_oid.get(oid, (False, TablePlan()))
         own: dict[str, Sized] = {
-            "insert": plan.outcomes[Outcome.INSERTED_BACK],
+            "insert": plan.outcomes[RowOutcome.INSERTED_BACK],
             "update": plan.written,
-            "delete": plan.outcomes[Outcome.REMOVED],
+            "delete": plan.outcomes[RowOutcome.REMOVED],
         }
         verbs = [verb for (verb, rows), count in zip(own.items(), counts, strict=True) if count > len(rows)]
         if verbs and not (plan.obstacles or (partitioned and plan.written)):
             yield oid, verbs
 
 
-def unplanned_notes(tables: Iterable[Table], unplanned: Mapping[int, Sequence[str]]) -> list[str]:
+def unplanned_notes(tables: Iterable[UserTable], unplanned: Mapping[int, Sequence[str]]) -> list[str]:
     """Return one note on what triggers or cascades have also written in these ``tables``, or [] if nothing.
 
     ``unplanned`` is the result of `unplanned_writes`.
@@ -66,7 +66,7 @@ def unplanned_notes(tables: Iterable[Table], unplanned: Mapping[int, Sequence[st
     return [f"triggers or cascades also {writes}"] if writes else []
 
 
-async def read_back(live: LiveRows, stage: Stage, plan: TablePlan) -> dict[int, Columns]:
+async def read_back(live: LiveRows, stage: StageTable, plan: TablePlan) -> dict[int, Columns]:
     """Check that the updated rows really have their old values, and correct ``plan`` where a trigger prevented it.
 
     An update that a trigger has reverted counts as rejected. Returns for each row the columns to which a trigger has

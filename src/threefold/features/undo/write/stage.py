@@ -12,18 +12,18 @@ from dataclasses import dataclass, field
 from itertools import permutations
 
 from threefold.features.undo.merge import DELETED, INSERTED, UPDATED
-from threefold.features.undo.tables import ForeignKey, Table, parents_first, reachable
+from threefold.features.undo.tables import ForeignKey, UserTable, parents_first, reachable
 from threefold.features.undo.write.trigger_source import returns_after
 
 
 @dataclass(eq=False, slots=True)
-class Stage:
+class StageTable:
     """The temporary table with the images of one table's rows, and what the write has found out about these rows.
 
     ``sql`` is the temporary table's name. Rows are known by their numbers in it.
     """
 
-    table: Table  # as it is now
+    table: UserTable  # as it is now
     sql: str
     places: dict[str, int]  # for each column that existed then and exists now, its position in the images
     wide: bool  # the values are in the arrays ``b`` and ``a``
@@ -40,8 +40,8 @@ class Stage:
     )  # by column: rows with the same value, but a new parent
     search_path: str = ""  # for its triggers, where it differs between the tables
     insert_values: dict[str, str] = field(default_factory=dict)
-    parents: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
-    children: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
+    parents: list[tuple[ForeignKey, StageTable]] = field(default_factory=list, repr=False)
+    children: list[tuple[ForeignKey, StageTable]] = field(default_factory=list, repr=False)
 
     @property
     def writable(self) -> tuple[str, ...]:
@@ -54,7 +54,7 @@ class Stage:
         return not set(self.key).isdisjoint(self.changed)
 
     @property
-    def moving_parents(self) -> list[tuple[ForeignKey, Stage]]:
+    def moving_parents(self) -> list[tuple[ForeignKey, StageTable]]:
         """Return the foreign keys, with their parents' stages, whose referenced columns the transaction changed."""
         return [(key, parent) for key, parent in self.parents if set(key.columns.values()) & set(parent.changed)]
 
@@ -118,7 +118,7 @@ class Stage:
         return f"{self.sql} s JOIN {self.table.only} t ON {self.match()}"
 
 
-Batch = dict[Stage, list[int]]
+Batch = dict[StageTable, list[int]]
 
 
 def among(rows: Iterable[int], alias: str = "s") -> str:
@@ -129,7 +129,7 @@ def among(rows: Iterable[int], alias: str = "s") -> str:
     return f"{alias}.n = ANY ('{{{','.join(map(str, numbers))}}}'::int[])"
 
 
-def link(stages: Iterable[Stage]) -> None:
+def link(stages: Iterable[StageTable]) -> None:
     """Fill in the stages' ``parents`` and ``children``, for each foreign key whose columns both stages have."""
     by_table = {stage.table: stage for stage in stages}
     for child in by_table.values():
@@ -140,7 +140,7 @@ def link(stages: Iterable[Stage]) -> None:
                 parent.children.append((key, child))
 
 
-def in_order(stages: Sequence[Stage]) -> list[list[Stage]]:
+def in_order(stages: Sequence[StageTable]) -> list[list[StageTable]]:
     """Sort the stages into groups in the order in which their rows can be inserted: parents first.
 
     The stages of a cycle of foreign keys form one group. The order that insert triggers need counts too, where it makes
@@ -153,7 +153,7 @@ def in_order(stages: Sequence[Stage]) -> list[list[Stage]]:
     return parents_first(stages, earlier.__getitem__)
 
 
-def cascades(stage: Stage) -> Iterator[tuple[Stage, Mapping[str, str]]]:
+def cascades(stage: StageTable) -> Iterator[tuple[StageTable, Mapping[str, str]]]:
     """Yield each stage that ON UPDATE CASCADE reaches from ``stage``, directly or through other stages.
 
     Each comes with a map from its columns to the columns of ``stage`` that they follow.

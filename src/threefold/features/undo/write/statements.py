@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from threefold.features.undo.merge import AS_AFTER, AS_BEFORE, DELETED, NEWER, UNCHANGED
-from threefold.features.undo.write.stage import Stage, among, cascades
+from threefold.features.undo.write.stage import StageTable, among, cascades
 from threefold.kernel.output.sql_text import identifier, literal
 
 
-def column_states(stage: Stage) -> str:
+def column_states(stage: StageTable) -> str:
     """Return SQL that compares an updated row with its live row, and gives one letter for each changed column.
 
     The letter (merge.py) says whether the column is unchanged in this row, or is as AFTER, as BEFORE, or newer.
@@ -23,7 +23,7 @@ def column_states(stage: Stage) -> str:
     )
 
 
-def states_against_before(stage: Stage) -> str:
+def states_against_before(stage: StageTable) -> str:
     """Return SQL that gives one letter for each writable column: whether the live value is as BEFORE or not.
 
     The row's whole BEFORE image must be staged.
@@ -39,12 +39,12 @@ def _letters(cases: Iterable[str]) -> str:
     return f"pg_catalog.array_to_string(ARRAY[{', '.join(cases)}]::text[], '')"
 
 
-def equals(stage: Stage, columns: Iterable[str], side: Callable[[str], str]) -> str:
+def equals(stage: StageTable, columns: Iterable[str], side: Callable[[str], str]) -> str:
     """Return the SQL condition that the live row has the values of one image, ``side``, in these ``columns``."""
     return " AND ".join(f"{stage.live(name)} IS NOT DISTINCT FROM {side(name)}" for name in columns) or "true"
 
 
-def unchanged_since(stage: Stage) -> str:
+def unchanged_since(stage: StageTable) -> str:
     """Return the SQL condition that a created row has no newer values, also in columns that were added since."""
     added = [c for name, c in stage.table.columns.items() if name not in stage.places and not c.generated]
     unset = [
@@ -57,17 +57,17 @@ def unchanged_since(stage: Stage) -> str:
     return " AND ".join([equals(stage, stage.writable, stage.after), *unset])
 
 
-def select(stage: Stage, rows: Iterable[int], expression: str, lock: str = "") -> str:
+def select(stage: StageTable, rows: Iterable[int], expression: str, lock: str = "") -> str:
     """Return a query for the number of each of these rows that exists, and ``expression``, with an optional lock."""
     return f"SELECT s.n, {expression} FROM {stage.joined} WHERE {among(rows)} {f'FOR {lock} OF t' if lock else ''}"
 
 
-def guard(stage: Stage, columns: Iterable[str]) -> str:
+def guard(stage: StageTable, columns: Iterable[str]) -> str:
     """Return the condition that these live columns still equal AFTER, so that an UPDATE overwrites no newer work."""
     return equals(stage, columns, stage.after)
 
 
-def update(stage: Stage, rows: Iterable[int], values: Mapping[str, str], condition: str) -> str:
+def update(stage: StageTable, rows: Iterable[int], values: Mapping[str, str], condition: str) -> str:
     """Return the UPDATE of these rows' live rows where ``condition`` holds, which returns the written rows' numbers.
 
     ``values`` maps each column to an SQL expression of its new text.
@@ -77,14 +77,14 @@ def update(stage: Stage, rows: Iterable[int], values: Mapping[str, str], conditi
         WHERE {among(rows)} AND {stage.match()} AND {condition} RETURNING s.n"""
 
 
-def insert(stage: Stage, rows: Iterable[int], returning: str = "0 AS n") -> str:
+def insert(stage: StageTable, rows: Iterable[int], returning: str = "0 AS n") -> str:
     """Return the INSERT that puts deleted rows back into the live table, or in a trial created ones."""
     values = {name: stage.cast(name, stage.original(name)) for name in stage.writable} | stage.insert_values
     return f"""INSERT INTO {stage.table.sql} ({", ".join(map(identifier, values))}) OVERRIDING SYSTEM VALUE
         SELECT {", ".join(values.values())} FROM {stage.sql} s WHERE {among(rows)} ORDER BY s.n RETURNING {returning}"""
 
 
-def delete(stage: Stage, rows: Iterable[int]) -> str:
+def delete(stage: StageTable, rows: Iterable[int]) -> str:
     """Return the DELETE of these staged rows' live rows, which returns the deleted rows' numbers."""
     return f"DELETE FROM {stage.table.only} t USING {stage.sql} s WHERE {among(rows)} AND {stage.match()} RETURNING s.n"
 
@@ -100,7 +100,7 @@ def together(statements: Sequence[str]) -> str:
     return f"WITH {parts} " + " UNION ALL ".join(f"SELECT n FROM part{number}" for number in range(len(statements)))
 
 
-def follow_keys(stage: Stage, rows: Sequence[int], values: Mapping[str, str]) -> Iterator[str]:
+def follow_keys(stage: StageTable, rows: Sequence[int], values: Mapping[str, str]) -> Iterator[str]:
     """Yield the statements that record in the stages the keys that an update to ``values`` has written.
 
     They cover the updated rows and the rows that the update cascaded to, so that all can still be found.
@@ -119,7 +119,7 @@ def follow_keys(stage: Stage, rows: Sequence[int], values: Mapping[str, str]) ->
         yield f"UPDATE {stage.sql} s SET {', '.join(own)} WHERE {among(rows)}"
 
 
-def follow_addresses(stage: Stage, rows: Iterable[int]) -> str:
+def follow_addresses(stage: StageTable, rows: Iterable[int]) -> str:
     """Return the statement that records the current addresses of rows without a key, after updates have moved them.
 
     currtid2 follows a row to its newest version.

@@ -14,15 +14,15 @@ from psycopg import errors
 from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.audit_trail import AuditFile
 from threefold.features.undo.merge import UPDATED
-from threefold.features.undo.records_results import AuditEntry, Author, Outcome, WriteReport
-from threefold.features.undo.undo_session import NeedsLogin, Session, error_text
+from threefold.features.undo.records_results import AuditEntry, Author, RowOutcome, WriteReport
+from threefold.features.undo.undo_session import NeedsLogin, UndoSession, error_text
 from threefold.features.undo.undo_words import summary_of_write
 from threefold.features.undo.write.advance_sequences import advance_sequences, sequence_notes
 from threefold.features.undo.write.apply_rule import MergeResult, merge
 from threefold.features.undo.write.gone_files import GoneFiles, Returned, references_before
 from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.side_effects import unplanned_notes
-from threefold.features.undo.write.write_preparation import Prepared, Scope, prepare
+from threefold.features.undo.write.write_preparation import PreparedStages, WriteScope, prepare
 from threefold.features.undo.write.write_report import application_notes, left_out, table_report
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 
@@ -70,7 +70,7 @@ class WriteOrder:
     ``at`` is the time of its commit, or the moment that is restored.
     """
 
-    scope: Scope
+    scope: WriteScope
     action: str
     author: Author
     apply: bool
@@ -85,7 +85,7 @@ class WriteOrder:
 class WriteTransaction:
     """Runs an undo or a restore as one transaction in the live database, and records it in the audit."""
 
-    session: Session
+    session: UndoSession
     rules: ApplicationRules
     audit: AuditFile
     timeouts: Timeouts
@@ -145,7 +145,9 @@ class WriteTransaction:
         notes = order.files.notes() if any(table.inserted_back for table in report.tables) else []
         return replace(report, files=tuple(filter(None, found)), notes=(*report.notes, *notes))
 
-    async def _report(self, live: LiveRows, order: WriteOrder, prepared: Prepared, merged: MergeResult) -> WriteReport:
+    async def _report(
+        self, live: LiveRows, order: WriteOrder, prepared: PreparedStages, merged: MergeResult
+    ) -> WriteReport:
         """Build the report on the write within its transaction, and move sequences past the returned rows.
 
         A preview only reports the sequences.
@@ -154,10 +156,10 @@ class WriteTransaction:
         for stage, plan in merged.plans.items():
             left = merged.left_to_triggers[stage]
             table = await table_report(live, stage, plan, left, values=self.rules.shows(stage.table), limit=order.rows)
-            worth_listing = self.rules.shows(stage.table) or table.counts().keys() - {Outcome.CREATED_KEPT}
+            worth_listing = self.rules.shows(stage.table) or table.counts().keys() - {RowOutcome.CREATED_KEPT}
             if worth_listing and (table.counts() or (left and stage.chosen(UPDATED))):
                 tables.append(table)
-            returned, emptied = plan.outcomes[Outcome.INSERTED_BACK], stage in prepared.replaced
+            returned, emptied = plan.outcomes[RowOutcome.INSERTED_BACK], stage in prepared.replaced
             sequences += await advance_sequences(self.session, stage, returned, emptied=emptied, apply=order.apply)
         notes += sequence_notes(sequences)
         notes += unplanned_notes(filter(self.rules.writes, order.scope.catalog), merged.unplanned)
@@ -212,7 +214,7 @@ class WriteTransaction:
         return "; ".join(warnings)
 
 
-def _failure(scope: Scope, error: psycopg.Error) -> ThreefoldError:
+def _failure(scope: WriteScope, error: psycopg.Error) -> ThreefoldError:
     """Translate a PostgreSQL error that has ended the write into an error for the user, with a hint."""
     tables = error.diag.table_name or ", ".join(table.name for table in scope.live_tables.values())
     message = f"cannot write {tables}: {error_text(error)}"

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 
 from threefold.features.undo.merge import INSERTED, Columns
-from threefold.features.undo.tables import Table, Trigger
+from threefold.features.undo.tables import Trigger, UserTable
 
 _COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
 _NAME = r'(?:"(?:[^"]|"")+"|[\w$]+)'
@@ -17,7 +17,7 @@ _DELETE = re.compile(rf"\bdelete\s+from\s+(?:only\s+)?(?:{_NAME}\.)?({_NAME})", 
 _ASSIGNED = re.compile(rf"(?:\bset\b|,)\s*(?:({_NAME})|\(([^()]*)\))\s*=", re.IGNORECASE)
 
 
-def written_columns(trigger: Trigger, table: Table) -> Columns:
+def written_columns(trigger: Trigger, table: UserTable) -> Columns:
     """Guess from a trigger's source which columns of ``table`` it writes.
 
     They are the columns in a SET clause for the table. If the trigger's arguments name the table, the columns among
@@ -33,13 +33,13 @@ def written_columns(trigger: Trigger, table: Table) -> Columns:
     return frozenset(names & table.columns.keys())
 
 
-def inserts_into(trigger: Trigger, table: Table) -> bool:
+def inserts_into(trigger: Trigger, table: UserTable) -> bool:
     """Tell whether the trigger's source has an INSERT or a MERGE into ``table``."""
     writes = _WRITE.finditer(_COMMENT.sub(" ", trigger.source))
     return any(_unquoted(each[1]) == table.relation and not each[0].lower().startswith("update") for each in writes)
 
 
-def returns_after(table: Table, other: Table) -> bool:
+def returns_after(table: UserTable, other: UserTable) -> bool:
     """Tell whether insert triggers require the rows of ``table`` to be inserted after those of ``other``.
 
     They do if a trigger of ``other`` inserts into ``table``, or if a trigger of ``table`` mentions ``other`` without
@@ -52,7 +52,7 @@ def returns_after(table: Table, other: Table) -> bool:
     )
 
 
-def is_log(table: Table, writers: Iterable[Table]) -> bool:
+def is_log(table: UserTable, writers: Iterable[UserTable]) -> bool:
     """Tell whether ``table`` looks like an audit log that the triggers of the tables ``writers`` keep.
 
     It does if these triggers only add rows to it, and it references none of the tables whose triggers do.

@@ -29,16 +29,16 @@ from threefold.features.undo.merge import (
 )
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import Action, LiveRows, old_values, related
-from threefold.features.undo.write.row_writer import Writer
+from threefold.features.undo.write.row_writer import RowWriter
 from threefold.features.undo.write.side_effects import row_statistics
-from threefold.features.undo.write.stage import Batch, Stage
+from threefold.features.undo.write.stage import Batch, StageTable
 from threefold.features.undo.write.trigger_source import inserts_into, written_columns
 
 _LOCK: Final = "NO KEY UPDATE"
 _SAMPLE_ROWS: Final = 50  # of each pattern of changed columns
 _MAX_SAMPLE_ROWS: Final = 1000
 
-Hashes = dict[Stage, dict[int, str]]
+Hashes = dict[StageTable, dict[int, str]]
 
 
 @dataclass(slots=True)
@@ -50,11 +50,11 @@ class TriggerEffects:
     when a change is taken back. Their created rows are kept.
     """
 
-    left: dict[Stage, dict[int, Columns]] = field(default_factory=lambda: defaultdict(dict))
-    columns: dict[tuple[Stage, Stage], Columns] = field(default_factory=dict)
-    logs: set[Stage] = field(default_factory=set)
+    left: dict[StageTable, dict[int, Columns]] = field(default_factory=lambda: defaultdict(dict))
+    columns: dict[tuple[StageTable, StageTable], Columns] = field(default_factory=dict)
+    logs: set[StageTable] = field(default_factory=set)
 
-    def leave(self, stage: Stage, rows: Collection[int], columns: Columns) -> None:
+    def leave(self, stage: StageTable, rows: Collection[int], columns: Columns) -> None:
         """Record that the undo leaves these ``columns`` to triggers, in those of the ``rows`` that were updated."""
         left, extended = self.left[stage], cache(columns.union)
         for row in rows:
@@ -69,9 +69,9 @@ class _Finding:
     ``seen`` are the target's rows that changed in the trial.
     """
 
-    source: Stage
+    source: StageTable
     rows: set[int]
-    target: Stage
+    target: StageTable
     columns: Columns
     seen: set[int]
 
@@ -84,7 +84,7 @@ class TriggerTrial:
     """
 
     def __init__(
-        self, live: LiveRows, states: Mapping[Stage, Mapping[int, str]], removable: Mapping[Stage, set[int]]
+        self, live: LiveRows, states: Mapping[StageTable, Mapping[int, str]], removable: Mapping[StageTable, set[int]]
     ) -> None:
         """Prepare the trial, and pick the tables that may be logs that triggers fill. Nothing is written yet."""
         self._live = live
@@ -121,7 +121,7 @@ class TriggerTrial:
             await self._adopt(finding)
         return self._effects
 
-    async def _try_inserts(self, sources: Sequence[Stage]) -> None:
+    async def _try_inserts(self, sources: Sequence[StageTable]) -> None:
         """Insert the deleted rows on trial, and note which columns the triggers of the tables ``sources`` change.
 
         The inserted rows stay for the other trials, which may need them as parents.
@@ -129,7 +129,7 @@ class TriggerTrial:
         if not any(self._removable.values()) and not any(self._watched(each) or each.changed for each in sources):
             return
         plans = {stage: TablePlan(to_insert=set(stage.chosen(DELETED))) for stage in self._stages}
-        writer = Writer(self._live, plans, lenient=True)
+        writer = RowWriter(self._live, plans, lenient=True)
         for group in writer.groups:
             before = {each: await self._hashes(each) for each in group if each in sources and plans[each].to_insert}
             await writer.insert(group)
@@ -146,7 +146,7 @@ class TriggerTrial:
         await self._live.delete(batch)
         await self._live.insert(batch)
 
-    async def _try_updates(self, source: Stage) -> None:
+    async def _try_updates(self, source: StageTable) -> None:
         """Set a sample of one table's updated rows back on trial, and note which columns its triggers change.
 
         Columns that the triggers set on every update of a row, such as ``updated_at``, are left to them.
@@ -175,7 +175,7 @@ class TriggerTrial:
             source, UPDATED, {row for row in source.rows[UPDATED] if states.get(row) not in whole} | failed
         )
 
-    async def _stamps(self, source: Stage, sample: list[int], overridden: Sequence[str]) -> Columns:
+    async def _stamps(self, source: StageTable, sample: list[int], overridden: Sequence[str]) -> Columns:
         """Find out by a trial which ``overridden`` columns a trigger also changes when they are not written.
 
         An example is ``updated_at``. A column whose value a trigger only normalises is not among them, because the undo
@@ -193,7 +193,7 @@ class TriggerTrial:
             after = await self._live.read(source, sample, _hashes_of(source, overridden))
         return _differences(overridden, before, after)[0]
 
-    async def _try_deletes(self, source: Stage) -> None:
+    async def _try_deletes(self, source: StageTable) -> None:
         """Delete a sample of one table's created rows on trial, and note which columns its triggers change."""
         created = source.rows[INSERTED]
         if created and (self._watched(source) or any(self._removable.values())):
@@ -204,7 +204,9 @@ class TriggerTrial:
                 )  # a delete fails for a row that was deleted since
             self._read_source(source, INSERTED, created - self._removable[source] | failed)
 
-    async def _try(self, source: Stage, sample: list[int], action: Action, *, overwrites: bool = False) -> set[int]:
+    async def _try(
+        self, source: StageTable, sample: list[int], action: Action, *, overwrites: bool = False
+    ) -> set[int]:
         """Run ``action`` on a ``sample`` of rows, note what the triggers change, and roll back.
 
         Returns the rows that could not be written. ``overwrites`` says that the action itself changes the sample's
@@ -220,7 +222,7 @@ class TriggerTrial:
             await self._compare(source, before)
         return {row for _, row, _ in failures}
 
-    def _watched(self, source: Stage) -> dict[Stage, tuple[str, ...]]:
+    def _watched(self, source: StageTable) -> dict[StageTable, tuple[str, ...]]:
         """Return for each table the columns in which an effect of the triggers of ``source`` matters to the undo."""
         watched = {}
         for stage in self._stages:
@@ -232,7 +234,7 @@ class TriggerTrial:
                 watched[stage] = names
         return watched
 
-    async def _hashes(self, source: Stage) -> Hashes:
+    async def _hashes(self, source: StageTable) -> Hashes:
         """Read hashes of the live columns that the triggers of ``source`` may change, to compare them after a trial.
 
         The rows are locked, because a commit of another transaction would look like a trigger's effect.
@@ -244,7 +246,7 @@ class TriggerTrial:
             for stage, names in self._watched(source).items()
         }
 
-    async def _compare(self, source: Stage, before: Hashes) -> None:
+    async def _compare(self, source: StageTable, before: Hashes) -> None:
         """Record each watched column that differs from the hashes ``before`` as an effect of the source's triggers."""
         after = await self._hashes(source)
         for target, names in self._watched(source).items():
@@ -252,7 +254,7 @@ class TriggerTrial:
             if columns:
                 self._findings.append(_Finding(source, source.all_rows, target, columns, seen))
 
-    def _read_source(self, source: Stage, kind: str, rows: set[int]) -> None:
+    def _read_source(self, source: StageTable, kind: str, rows: set[int]) -> None:
         """Infer from the triggers' source code which columns they write for a ``kind`` of change of these ``rows``.
 
         This serves rows whose change is not reversed completely, so that its effect has to stay. The source does not
@@ -264,7 +266,7 @@ class TriggerTrial:
                 if kind in trigger.events and (columns := written_columns(trigger, target.table) & counters):
                     self._findings.append(_Finding(source, rows, target, columns, set()))
 
-    def _find_version_tables(self, source: Stage) -> None:
+    def _find_version_tables(self, source: StageTable) -> None:
         """Leave to triggers the columns by which they close a row's last version in a table of versions.
 
         Such a trigger of ``source`` closes the last version and adds the next one. Closed versions have to stay closed.
@@ -289,7 +291,7 @@ class TriggerTrial:
         self._effects.columns[source, target] = self._effects.columns.get((source, target), NO_COLUMNS) | columns
 
 
-def _may_write_itself(stage: Stage) -> bool:
+def _may_write_itself(stage: StageTable) -> bool:
     """Tell whether a table's triggers may write its own rows: it references itself, or their source says so."""
     table = stage.table
     return any(key.parent is table for key in table.references) or any(
@@ -297,13 +299,13 @@ def _may_write_itself(stage: Stage) -> bool:
     )
 
 
-def log_notes(stages: Iterable[Stage]) -> list[str]:
+def log_notes(stages: Iterable[StageTable]) -> list[str]:
     """Return the note that the created rows of these log tables are kept, or [] if there are no such tables."""
     names = ", ".join(sorted(stage.table.name for stage in stages))
     return [f"the created rows of {names} are kept, because triggers write them as a log"] if names else []
 
 
-def _hashes_of(stage: Stage, names: Sequence[str]) -> str:
+def _hashes_of(stage: StageTable, names: Sequence[str]) -> str:
     """Return SQL for a text with one hash for each of these live columns, separated by commas."""
     return f"ARRAY[{', '.join(f'hashtext({stage.live(name)})' for name in names)}]::text"
 

@@ -15,13 +15,13 @@ from dataclasses import dataclass
 from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.images import WHOLE_RECOVERY_HINT, TableImages
 from threefold.features.undo.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
-from threefold.features.undo.tables import Catalog, Table, same_columns, slow_search_notes
-from threefold.features.undo.undo_session import Session
+from threefold.features.undo.tables import DatabaseCatalog, UserTable, same_columns, slow_search_notes
+from threefold.features.undo.undo_session import UndoSession
 from threefold.features.undo.write import chosen_rows
 from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.moved_keys import different_rows, find_reassigned
 from threefold.features.undo.write.rights import check_rights
-from threefold.features.undo.write.stage import Stage, among, in_order, link
+from threefold.features.undo.write.stage import StageTable, among, in_order, link
 from threefold.features.undo.write.statements import digest, equals, follow_keys, numbered, text_array
 from threefold.features.undo.write.trigger_source import is_log
 from threefold.features.undo.write.triggers import log_notes
@@ -29,11 +29,11 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.sql_text import identifier
 
 
-async def load_stage(session: Session, images: TableImages, live: Table) -> Stage:
+async def load_stage(session: UndoSession, images: TableImages, live: UserTable) -> StageTable:
     """Copy one table's images into a new stage in the live database, which is dropped when the transaction ends."""
     names = list(images.table.columns)
     places = {name: names.index(past.name) for name, past in same_columns(images.table, live).items()}
-    stage = Stage(live, f"pg_temp.threefold_{images.table.oid}", places, images.wide)
+    stage = StageTable(live, f"pg_temp.threefold_{images.table.oid}", places, images.wide)
     values = ["b", "a"] if images.wide else [f"{side}{place}" for side in "ba" for place in range(len(names))]
     keys = sorted({f"k{places[name]}" for unique in live.uniques for name in unique.columns if name in places})
     columns = "".join(f", {name} {'text[]' if name in {'b', 'a'} else 'text'}" for name in values + keys)
@@ -44,7 +44,7 @@ async def load_stage(session: Session, images: TableImages, live: Table) -> Stag
     return stage
 
 
-async def pair_rows(session: Session, stage: Stage) -> None:
+async def pair_rows(session: UndoSession, stage: StageTable) -> None:
     """Merge each deleted row with a created row that replaces it, by their key or, without one, their values.
 
     Call `count_rows` for the parents' stages first.
@@ -52,7 +52,7 @@ async def pair_rows(session: Session, stage: Stage) -> None:
     await session.run(_pair_by_key(stage) if stage.key else _cancel_equal_rows(stage))
 
 
-async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tuple[str, ...]:
+async def _usable_key(session: UndoSession, stage: StageTable, images: TableImages) -> tuple[str, ...]:
     """Choose the columns by which live rows are found: the first unique index with a value in every image.
 
     Returns () if rows are found by their values. Raises Refused if the images need a key and none fits.
@@ -72,7 +72,7 @@ async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tu
     return ()
 
 
-def _pair_by_key(stage: Stage) -> str:
+def _pair_by_key(stage: StageTable) -> str:
     """Return the statement that merges a deleted row and an inserted row with the same key into one updated row.
 
     If their values are equal, the row counts as untouched.
@@ -92,7 +92,7 @@ def _pair_by_key(stage: Stage) -> str:
         DELETE FROM {stage.sql} s USING paired WHERE s.n = paired.n"""
 
 
-def _cancel_equal_rows(stage: Stage) -> str:
+def _cancel_equal_rows(stage: StageTable) -> str:
     """Return the statement that makes a deleted row and an equal inserted one a single untouched row, without a key."""
 
     def copies(kind: str, side: Callable[[str], str]) -> str:
@@ -106,7 +106,7 @@ def _cancel_equal_rows(stage: Stage) -> str:
         UPDATE {stage.sql} SET kind = '{UNTOUCHED}' FROM pairs WHERE n = inserted"""
 
 
-async def count_rows(session: Session, stage: Stage) -> None:
+async def count_rows(session: UndoSession, stage: StageTable) -> None:
     """Read from the stage which rows were updated, deleted and inserted, and which columns changed, into ``stage``."""
     for kind in stage.rows:
         numbers = await session.value(f"SELECT array_agg(n) FROM {stage.sql} WHERE kind = '{kind}'")
@@ -117,7 +117,7 @@ async def count_rows(session: Session, stage: Stage) -> None:
         stage.changed = tuple(name for name, differs in zip(stage.writable, found, strict=True) if differs)
 
 
-def check_types(stage: Stage, past: Table, *, whole_rows: bool) -> None:
+def check_types(stage: StageTable, past: UserTable, *, whole_rows: bool) -> None:
     """Raise Refused if the type of a column that is compared or written has changed since the ``past``.
 
     With ``whole_rows``, or without a key, that is every column. Otherwise it is the key and the changed columns.
@@ -131,7 +131,7 @@ def check_types(stage: Stage, past: Table, *, whole_rows: bool) -> None:
             )
 
 
-async def locate(session: Session, stage: Stage) -> None:
+async def locate(session: UndoSession, stage: StageTable) -> None:
     """Find the live row of each staged row in a table without a key, or in one whose keys the transaction changed.
 
     Without a key, rows are matched by their values, and their addresses are recorded. With changed keys, a row that is
@@ -150,7 +150,7 @@ async def locate(session: Session, stage: Stage) -> None:
     stage.unchosen |= stage.back
 
 
-async def _carried(session: Session, stage: Stage) -> bool:
+async def _carried(session: UndoSession, stage: StageTable) -> bool:
     """Tell whether all updated rows are still as the transaction left them, and a cascade of the undo may change them.
 
     Such rows of a table without a key must not count as set back already.
@@ -159,7 +159,7 @@ async def _carried(session: Session, stage: Stage) -> bool:
     return bool(stage.moving_parents) and not await session.value(missing)
 
 
-def _displaced(stage: Stage, at_old_key: list[int]) -> str:
+def _displaced(stage: StageTable, at_old_key: list[int]) -> str:
     """Return a query for the updated rows that are gone, although a live row has the key that they had afterwards.
 
     That live row is one of the rows ``at_old_key``, or a deleted row that is back.
@@ -172,12 +172,12 @@ def _displaced(stage: Stage, at_old_key: list[int]) -> str:
             AND {live} IN (SELECT {before} FROM {stage.sql} s WHERE kind = '{DELETED}')"""
 
 
-def _digests(stage: Stage) -> list[str]:
+def _digests(stage: StageTable) -> list[str]:
     """Return SQL for three hashes of a whole row: of its BEFORE image, its AFTER image, and its live values."""
     return [digest(map(side, stage.places)) for side in (stage.before, stage.after, stage.live)]
 
 
-def _assign_addresses(stage: Stage) -> str:
+def _assign_addresses(stage: StageTable) -> str:
     """Return the statement that matches staged rows to live rows by their values, in a table without a key.
 
     It locks the live rows, and records their addresses in the stage. Equal rows are counted: the untouched ones are
@@ -195,7 +195,7 @@ def _assign_addresses(stage: Stage) -> str:
         WHERE s.n = staged.n"""
 
 
-def _has_all_old_rows(stage: Stage) -> str:
+def _has_all_old_rows(stage: StageTable) -> str:
     """Return a query that tells whether a table without a key is already as it was before the transaction.
 
     It is if no old row is missing, and no further row has the values that the transaction gave an updated row.
@@ -211,7 +211,7 @@ def _has_all_old_rows(stage: Stage) -> str:
             ) counted (digest, copies, wrong) GROUP BY digest) compared"""
 
 
-def _at_old_key(stage: Stage) -> str:
+def _at_old_key(stage: StageTable) -> str:
     """Return a query for the rows whose key the transaction changed, and that are under their old key again.
 
     A row counts if it is under its old key and not under its new one, judged by its unchanged columns, and no other
@@ -241,7 +241,7 @@ def _at_old_key(stage: Stage) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class WriteScope:
     """What an undo or a restore is to write: the images of the rows, and the user's choice among them.
 
     ``catalog`` and ``table`` describe the live database. ``restore`` says that the images are rows of a past moment,
@@ -249,33 +249,33 @@ class Scope:
     """
 
     images: Sequence[TableImages]
-    catalog: Catalog
-    table: Table | None = None
+    catalog: DatabaseCatalog
+    table: UserTable | None = None
     keys: Sequence[str] = ()
     remove_created: bool = False
     restore: bool = False
 
     @property
-    def live_tables(self) -> dict[TableImages, Table]:
+    def live_tables(self) -> dict[TableImages, UserTable]:
         """Return the live table for the images of each table that still exists."""
         return {each: live for each in self.images if (live := self.catalog.counterpart(each.table))}
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedStages:
     """The stages that are ready to be written, parents first, and notes for the report.
 
     ``removing`` are the stages whose created rows are removed. ``replaced`` are those of truncated or newly created
     tables.
     """
 
-    stages: Sequence[Stage]
-    removing: Sequence[Stage]
-    replaced: Sequence[Stage]
+    stages: Sequence[StageTable]
+    removing: Sequence[StageTable]
+    replaced: Sequence[StageTable]
     notes: Sequence[str]
 
 
-async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prepared:
+async def prepare(live: LiveRows, scope: WriteScope, rules: ApplicationRules) -> PreparedStages:
     """Load the images into stages, choose the rows to write, find their live rows, and check that they can be written.
 
     Raises BadInput if the choice matches no row, and Refused if rows cannot be compared or written.
@@ -308,10 +308,10 @@ async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prep
             await chosen_rows.add_newer_children(session, stage)
         await chosen_rows.leave_out_erased(session, stage, rules)
     replaced = [stage for stage, images in sources.items() if images.emptied or images.table.oid != stage.table.oid]
-    return Prepared(stages, removing, replaced, [*notes, *_notes(scope, stages, removing)])
+    return PreparedStages(stages, removing, replaced, [*notes, *_notes(scope, stages, removing)])
 
 
-async def _separate_tenants(session: Session, stages: Sequence[Stage]) -> None:
+async def _separate_tenants(session: UndoSession, stages: Sequence[StageTable]) -> None:
     """Make each table's triggers search its own schema first, if several staged tables have the same name."""
     if len({stage.table.relation for stage in stages}) < len(stages):
         path = await session.value("SHOW search_path")
@@ -319,12 +319,12 @@ async def _separate_tenants(session: Session, stages: Sequence[Stage]) -> None:
             stage.search_path = f"{identifier(stage.table.schema)}, {path}"
 
 
-def _kinds(stage: Stage, *, remove: bool) -> list[str]:
+def _kinds(stage: StageTable, *, remove: bool) -> list[str]:
     """Return the kinds of changes that the write takes back in one table. Inserts count only with ``remove``."""
     return [kind for kind in (UPDATED, DELETED, INSERTED) if stage.chosen(kind) and (remove or kind != INSERTED)]
 
 
-def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> Iterator[str]:
+def _notes(scope: WriteScope, stages: Sequence[StageTable], removing: Sequence[StageTable]) -> Iterator[str]:
     """Yield the report's notes on dropped tables and columns, emptied tables, kept logs and slow searches.
 
     There is one note of each kind, however many tables it concerns.
@@ -347,7 +347,7 @@ def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> 
     yield from slow_search_notes(key for stage in created if stage in removing for key in stage.table.referrers)
 
 
-def _dropped_columns(past: Table, live: Table) -> str:
+def _dropped_columns(past: UserTable, live: UserTable) -> str:
     """Name for a note the columns that the table had then and has no longer. Returns "" if there are none."""
     kept = {column.name for column in same_columns(past, live).values()}
     gone = ", ".join(name for name in past.columns if name not in kept)

@@ -18,20 +18,20 @@ from threefold.features.undo.names import key_text
 from threefold.features.undo.records_results import (
     WRITES,
     ExampleRow,
-    LeftOut,
     LeftOutRow,
-    Outcome,
+    LeftOutRows,
+    RowOutcome,
     TableReport,
     ValueChange,
 )
 from threefold.features.undo.tables import TEXTS, shortened
 from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows
-from threefold.features.undo.write.stage import Stage, among
+from threefold.features.undo.write.stage import StageTable, among
 
 _WRITTEN_EXAMPLES: Final = 3
 _SKIPPED_EXAMPLES: Final = 20
-_WITHOUT_EXAMPLES: Final = (Outcome.ERASED, Outcome.CREATED_KEPT, Outcome.ALREADY_BACK)
+_WITHOUT_EXAMPLES: Final = (RowOutcome.ERASED, RowOutcome.CREATED_KEPT, RowOutcome.ALREADY_BACK)
 _NO_KEY: Final = "the table has no key, so a row that was edited since also looks deleted"
 _NAME_COLUMN: Final = re.compile(r"name|title|subject", re.IGNORECASE)
 _SECRET_COLUMN: Final = re.compile(r"pass|secret|token|hash|key", re.IGNORECASE)
@@ -56,7 +56,7 @@ _NAMED_COLUMNS: Final = 3
 
 
 async def table_report(
-    live: LiveRows, stage: Stage, plan: TablePlan, left: Columns, *, values: bool, limit: int | None = None
+    live: LiveRows, stage: StageTable, plan: TablePlan, left: Columns, *, values: bool, limit: int | None = None
 ) -> TableReport:
     """Build the report on one table after its write: the number of rows with each outcome, and examples.
 
@@ -64,7 +64,7 @@ async def table_report(
     each outcome.
     """
     examples = []
-    for outcome in Outcome if values else ():
+    for outcome in RowOutcome if values else ():
         number = limit or (_WRITTEN_EXAMPLES if outcome in WRITES else _SKIPPED_EXAMPLES)
         if outcome not in _WITHOUT_EXAMPLES and (rows := heapq.nsmallest(number, plan.outcomes[outcome])):
             await live.follow({stage: rows})
@@ -74,7 +74,9 @@ async def table_report(
     return TableReport(stage.table.name, left_to_triggers=tuple(sorted(left)), examples=tuple(examples), **counts)
 
 
-def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Outcome, left: Columns) -> ExampleRow:
+def _example(
+    stage: StageTable, plan: TablePlan, found: tuple[Any, ...], outcome: RowOutcome, left: Columns
+) -> ExampleRow:
     """Build one sample row for the report of an undo: what the undo does with the row, and to which values.
 
     A column is left out if its old value, its value now and its value after the undo are equal. ``found`` is a result
@@ -84,9 +86,9 @@ def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Out
     written = plan.written.get(row, NO_COLUMNS)
     values = []
     for name, differs, before, after, current in zip(stage.writable, *(each or () for each in lists), strict=True):
-        if outcome is Outcome.INSERTED_BACK:
+        if outcome is RowOutcome.INSERTED_BACK:
             values.append(ValueChange(name, before, None, current if present else before))
-        elif outcome is Outcome.REMOVED:
+        elif outcome is RowOutcome.REMOVED:
             values.append(ValueChange(name, None, after, None))
         elif kind != UPDATED or name in written or (differs and name not in left):
             values.append(ValueChange(name, before, after if name in written else current, current))
@@ -95,16 +97,16 @@ def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Out
     return ExampleRow(
         key_text(key),
         outcome,
-        _NO_KEY if outcome is Outcome.DELETED_SINCE and not stage.key else reason,
+        _NO_KEY if outcome is RowOutcome.DELETED_SINCE and not stage.key else reason,
         tuple(each for each in values if not each.was == each.now == each.becomes),
         existed=kind != INSERTED,
         exists=kind != DELETED if outcome in WRITES else present,
-        will_exist=outcome is not Outcome.REMOVED if outcome in WRITES else present,
+        will_exist=outcome is not RowOutcome.REMOVED if outcome in WRITES else present,
         label=text or "",
     )
 
 
-def _example_query(stage: Stage, rows: list[int]) -> str:
+def _example_query(stage: StageTable, rows: list[int]) -> str:
     """Return the query for the examples of a report: each row's key, label, and BEFORE, AFTER and live values."""
     key = ", ".join(map(stage.original, stage.key))
     sides = (
@@ -127,7 +129,7 @@ def _excerpt(text: str) -> str:
         THEN '...' || {shortened(f"substr({text}, d.skip + 1)")} ELSE {shortened(text)} END"""
 
 
-def label(stage: Stage, other: Callable[[str], str]) -> str:
+def label(stage: StageTable, other: Callable[[str], str]) -> str:
     """Return SQL for a text by which users recognise a row: a name, or else the first text column.
 
     Key columns and columns that look like secrets are not used. ``other`` is the side that is read where the stage has
@@ -141,7 +143,7 @@ def label(stage: Stage, other: Callable[[str], str]) -> str:
     return shortened(f"coalesce({stage.before(name)}, {other(name)}, {stage.after(name)})")
 
 
-async def left_out(live: LiveRows, stage: Stage, limit: int | None) -> LeftOut | None:
+async def left_out(live: LiveRows, stage: StageTable, limit: int | None) -> LeftOutRows | None:
     """Report the rows of one table that the user did not choose and that are still as the transaction left them.
 
     Returns None if there are none. Call it after the write, whose cascades and triggers may have set some rows back.
@@ -156,10 +158,10 @@ async def left_out(live: LiveRows, stage: Stage, limit: int | None) -> LeftOut |
         if own and stage.table.readable:
             found = await live.session.rows(_left_out_query(stage, heapq.nsmallest(limit or _LEFT_OUT_EXAMPLES, own)))
             examples += [LeftOutRow(change, key_text(key), text or "") for key, text in found]
-    return LeftOut(stage.table.name, examples=tuple(examples), **counts)
+    return LeftOutRows(stage.table.name, examples=tuple(examples), **counts)
 
 
-async def _settled(live: LiveRows, stage: Stage) -> set[int]:
+async def _settled(live: LiveRows, stage: StageTable) -> set[int]:
     """Return the rows that were not chosen but need no mention, because they have changed since the transaction.
 
     Rows that cannot be compared are not among them.
@@ -179,13 +181,15 @@ async def _settled(live: LiveRows, stage: Stage) -> set[int]:
     return settled
 
 
-def _left_out_query(stage: Stage, rows: list[int]) -> str:
+def _left_out_query(stage: StageTable, rows: list[int]) -> str:
     """Return the query for the key and the label of these rows, which the report shows as left out."""
     key = ", ".join(map(stage.original, stage.key))
     return f"SELECT ARRAY[{key}]::text[], {label(stage, stage.after)} FROM {stage.sql} s WHERE {among(rows)} ORDER BY n"
 
 
-def application_notes(plans: Mapping[Stage, TablePlan], left_to_triggers: Mapping[Stage, Columns]) -> list[str]:
+def application_notes(
+    plans: Mapping[StageTable, TablePlan], left_to_triggers: Mapping[StageTable, Columns]
+) -> list[str]:
     """Return a note that the application's own history and time stamps miss this write, or [] if nothing is written.
 
     The note is given for every write, because a history cannot be recognised. It names the columns that look like time
@@ -199,7 +203,7 @@ def application_notes(plans: Mapping[Stage, TablePlan], left_to_triggers: Mappin
     for stage, plan in written.items():
         set_back = NO_COLUMNS.union(*set(plan.written.values()))
         for name in _stamps(stage):
-            if name in set_back or plan.outcomes[Outcome.INSERTED_BACK]:
+            if name in set_back or plan.outcomes[RowOutcome.INSERTED_BACK]:
                 old.append(f"{stage.table.name}.{name}")
             elif plan.written and name not in left_to_triggers[stage]:
                 kept.append(f"{stage.table.name}.{name}")
@@ -212,7 +216,7 @@ def application_notes(plans: Mapping[Stage, TablePlan], left_to_triggers: Mappin
     return [note]
 
 
-def _stamps(stage: Stage) -> list[str]:
+def _stamps(stage: StageTable) -> list[str]:
     """Return the time and number columns whose names suggest a mark of the last change, such as ``updated_at``.
 
     Columns that the table's triggers mention are omitted, and so are those that name an author.

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from threefold.features.cost.bill_forecast import Forecast, PlannedStore, Workload, forecast
+from threefold.features.cost.bill_forecast import DatabaseActivity, Forecast, PlannedStore, forecast
 from threefold.features.cost.model import kept_days_of
 from threefold.features.cost.price_table import prices_of, providers_of
 from threefold.features.cost.prices import OWN, Prices
@@ -43,7 +43,7 @@ def outlook_of(settings: Settings, trial: Trial) -> StoresOutlook:
     """Apply the price table to the measurements of a new folder."""
     prices = prices_of(settings)
     plan = dict(_planned(settings, trial, prices))
-    work = Workload(trial.activity.commits_s, trial.activity.wal_bytes_s * DAY_S, trial.database_bytes)
+    work = DatabaseActivity(trial.activity.commits_s, trial.activity.wal_bytes_s * DAY_S, trial.database_bytes)
     bill_of = partial(forecast, work=work, retention=policy_of(settings))
     bill = bill_of(plan)
     times = {name: each.latency_s for name, each in plan.items() if each.latency_s is not None}
