@@ -8,6 +8,8 @@ The list is part of the stored format (docs/reference/format-vault.md). With ano
 differ, and every recovery would rebuild its indexes.
 """
 
+# ruff: noqa: S608 - the inserted text is SQL of this module, or numbers
+
 from __future__ import annotations
 
 from typing import Final
@@ -38,7 +40,7 @@ SELECT oid::int8, oid::regcollation::text, collprovider::text,
        UNION SELECT unnest(partcollation::oid[]) FROM pg_partitioned_table
        UNION SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)
 ) used WHERE provider = 'i' OR provider = 'c' AND NOT (locale IN ('C', 'POSIX') AND ctype IN ('C', 'POSIX'))
-ORDER BY oid"""  # noqa: S608 - only a constant is inserted
+ORDER BY oid"""
 
 # The ranges of characters in the list of words, each as first code point, last code point and step. The alphabets and
 # symbols of the basic plane and the emoji are complete, and the other ranges are sampled.

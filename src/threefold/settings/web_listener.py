@@ -37,4 +37,4 @@ def certificate_of(section: WebServer | Desk, folder: Path) -> tuple[Path, Path]
 
 
 def _name(section: WebServer | Desk) -> str:
-    return f"[{type(section).__name__.lower()}]"
+    return f"[{type(section).__name__.removesuffix('Section').lower()}]"
