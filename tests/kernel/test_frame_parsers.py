@@ -17,7 +17,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.protocols import frames
-from threefold.protect.leader.spool_file import SpoolFile
+from threefold.protect.leader.spool_manager import SpoolFile
 from threefold.storage.quorum.degraded import Declaration
 from threefold.storage.quorum.objects import Codec, Frame, Header, ObjectKind
 from threefold.storage.server import frame_stream as server

@@ -9,7 +9,7 @@ from threefold.protect.files.restoring import small_files as restore_workers
 from threefold.protect.files.sources import plain_files
 from threefold.protect.files.sources.workers import Worker
 from threefold.protect.files.watching import watch
-from threefold.protect.files.watching.fanotify import Group, handle_of
+from threefold.protect.files.watching.marks import Group, handle_of
 
 
 class Mounts:

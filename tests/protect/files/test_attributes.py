@@ -15,7 +15,7 @@ from tests.support.storage.files import keeping, memory_set, store_folder, store
 from tests.support.storage.written_versions import FOLDER, WrittenSet
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
-from threefold.protect.files.sources import folder, volumes
+from threefold.protect.files.sources import folder, mounts
 from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.sources.mounts import parse_mounts
 from threefold.protect.files.storing import reviews
@@ -230,4 +230,4 @@ async def test_a_volume_stays_one_while_its_container_is_stopped(root: Path, mon
 def test_a_folder_that_a_container_writes_is_recognised(other_root: str, mount: str, shared: bool) -> None:
     own = parse_mounts(b"1 0 8:1 / / rw - ext4 /dev/sda1 rw")
     other = parse_mounts(f"5 4 {other_root} x rw\n6 5 {mount} - ext4 x rw".encode())
-    assert volumes.is_shared(Path("/srv/app/uploads"), own, other) is shared
+    assert mounts.is_shared(Path("/srv/app/uploads"), own, other) is shared

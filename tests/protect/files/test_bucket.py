@@ -20,7 +20,7 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.protect.files.sources import bucket as module
 from threefold.protect.files.sources.bucket import Bucket
 from threefold.protect.files.sources.source import Stat
-from threefold.protect.files.wiring.files_bucket import open_bucket
+from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.settings.sections.sections import load
 from threefold.storage.files.version import sort_key
 from threefold.storage.stores.address import location_of

@@ -13,7 +13,7 @@ from threefold.protect.files.sources.changes import Change, Stamp
 from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.sources.plain_files import PlainFiles
 from threefold.protect.files.sources.workers import Worker
-from threefold.protect.files.storing.backlog import Backlog
+from threefold.protect.files.storing.intake import Backlog
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files.choice import NO_LIMIT
 from threefold.storage.files.version import Version, encode, sort_key

@@ -20,7 +20,7 @@ from threefold.protect.leader.continuity import (
     history_mismatch,
     require_same_system,
 )
-from threefold.protect.leader.part_report import recoverable_range
+from threefold.protect.leader.part_snapshot import recoverable_range
 from threefold.protect.leader.snapshot_process import error_of
 from threefold.protect.primary.primary_facts import base_unit
 from threefold.storage.quorum.history import EarlierPart, Span

@@ -11,7 +11,7 @@ from tests.support.waiting import delay
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.protect.leader.fill import fill, fill_joined
-from threefold.protect.leader.fill_later import SecondLook
+from threefold.protect.leader.voters import SecondLook
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules
 from threefold.storage.line.uplink import Speed

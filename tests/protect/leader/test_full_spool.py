@@ -12,8 +12,7 @@ from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.leader.spool_file import MAX_FRAME_BYTES
-from threefold.protect.leader.spool_manager import SpoolLocation, SpoolManager
+from threefold.protect.leader.spool_manager import MAX_FRAME_BYTES, SpoolLocation, SpoolManager
 
 
 @pytest.mark.parametrize("frames_that_fit", [0, 1])

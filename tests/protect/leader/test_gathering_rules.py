@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.protect.leader.gathering import Gathering
+from threefold.protect.leader.group_commit import Gathering
 from threefold.protect.primary.commit_wait import PrimaryState
 from threefold.protect.primary.primary_facts import Override
 

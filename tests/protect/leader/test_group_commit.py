@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.protect.leader.group_commit import GATHER_S, TOGETHER_S, GroupCommit
+from threefold.protect.leader.group_commit import NEAR_LATENCY_S, TOGETHER_S, GroupCommit
 
 
 def _after(*took: float, messages: int = 2, size: int = 500) -> GroupCommit:
@@ -15,22 +15,22 @@ def _after(*took: float, messages: int = 2, size: int = 500) -> GroupCommit:
     return group_commit
 
 
-@pytest.mark.parametrize("took", [0.0012, 0.002, GATHER_S])
+@pytest.mark.parametrize("took", [0.0012, 0.002, NEAR_LATENCY_S])
 def test_commits_are_gathered_with_fast_stores(took: float) -> None:
     group_commit = _after(took)
-    assert group_commit.delay_s(1, 0.0) == GATHER_S
+    assert group_commit.delay_s(1, 0.0) == NEAR_LATENCY_S
     assert group_commit.delay_s(0, 0.0) == min(took / 2, TOGETHER_S)
 
 
 def test_the_waits_end_even_if_nothing_settles() -> None:
-    assert _after(0.004).delay_s(1, GATHER_S) == 0.0
+    assert _after(0.004).delay_s(1, NEAR_LATENCY_S) == 0.0
     assert _after(0.004).delay_s(0, TOGETHER_S) == 0.0
 
 
 @pytest.mark.parametrize("took", [0.006, 0.02, 0.07, 0.5])
 def test_commits_are_hardly_delayed_with_slow_stores(took: float) -> None:
     group_commit = _after(took)
-    assert group_commit.delay_s(1, 0.0) == min(took / 8, GATHER_S)
+    assert group_commit.delay_s(1, 0.0) == min(took / 8, NEAR_LATENCY_S)
     assert group_commit.delay_s(0, 0.0) == 0.0
 
 
@@ -56,11 +56,11 @@ def test_the_first_commit_a_single_commit_and_bulk_changes_do_not_wait() -> None
 
 def test_a_busy_machine_does_not_make_the_stores_slow() -> None:
     busy = [0.002 if number % 20 == 0 else 0.015 for number in range(2000)]
-    assert _after(*busy).delay_s(1, 0.0) == GATHER_S
+    assert _after(*busy).delay_s(1, 0.0) == NEAR_LATENCY_S
 
 
 def test_longer_latencies_count_after_a_while_and_shorter_ones_immediately() -> None:
     longer = _after(0.001, *[0.03] * 300)
-    assert longer.delay_s(1, 0.0) < GATHER_S
+    assert longer.delay_s(1, 0.0) < NEAR_LATENCY_S
     longer.settled(0.001, 0.0)
-    assert longer.delay_s(1, 0.0) == GATHER_S
+    assert longer.delay_s(1, 0.0) == NEAR_LATENCY_S

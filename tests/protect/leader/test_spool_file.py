@@ -11,7 +11,7 @@ import pytest
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.protect.leader.spool_file import SpoolFile
+from threefold.protect.leader.spool_manager import SpoolFile
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.degraded import Declaration
 

@@ -22,9 +22,9 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature
-from threefold.protect.leader.other_system import part_for_successor
+from threefold.protect.leader.comparison import part_for_successor
+from threefold.protect.registry import feature_registry, registration
 from threefold.protect.registry import feature_registry as registry
-from threefold.protect.registry import live_processes, registration
 from threefold.protect.registry.feature_registry import Registry
 from threefold.protect.registry.registration import register
 from threefold.storage.quorum.upgrade_notice import KEY, Successor, UpgradeNotice, read_notice, write_notice
@@ -105,8 +105,8 @@ async def test_an_older_process_holds_back_only_the_first_set_of_files(system: _
 async def test_a_process_is_not_forgotten_while_its_beacon_changes(
     system: _System, monkeypatch: pytest.MonkeyPatch, role: str, key: str
 ) -> None:
-    monkeypatch.setattr(live_processes, "_POLL_S", 0.01)
-    monkeypatch.setattr(live_processes, "_WATCHED_S", 0.2)
+    monkeypatch.setattr(feature_registry, "_POLL_S", 0.01)
+    monkeypatch.setattr(feature_registry, "_WATCHED_S", 0.2)
     monkeypatch.setattr(registration, "_runs", lambda _: False)  # as in another container with the same host name
     await register(role, system.stores, KEYRING, CLOCK)
     host = socket.gethostname()

@@ -15,7 +15,7 @@ from tests.support.sites.protect_process import site
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay, until
 from threefold.kernel.clock import SystemClock
-from threefold.protect.snapshot.pace import Pace
+from threefold.protect.snapshot.packing import Pace
 from threefold.settings.sections.snapshot import Snapshot
 from threefold.storage.line.carrier import announce
 from threefold.storage.line.sharing import the_line

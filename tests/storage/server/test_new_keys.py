@@ -16,7 +16,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.variables_file import LOADED_FILE
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import discard_event
-from threefold.protect.files.wiring.files_bucket import open_bucket
+from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys
 from threefold.settings.components import open_stores
 from threefold.settings.no_credentials import missing_identity

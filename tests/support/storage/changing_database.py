@@ -38,8 +38,7 @@ from threefold.storage.vault.manifest import File, Manifest, Summary, new_snapsh
 from threefold.storage.vault.pack import ChunkLocation, PackBuilder
 from threefold.storage.vault.retention import RetentionPolicy, kept
 from threefold.storage.vault.revisions import original
-from threefold.upkeep.prune.prune import Prune
-from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.prune import Prune, PruneReport
 from threefold.upkeep.prune.sparse import Thresholds
 
 T = TypeVar("T")

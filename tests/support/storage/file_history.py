@@ -23,8 +23,7 @@ from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import snapshot_key
 from threefold.storage.vault.pack import compress
 from threefold.storage.vault.uploads import Uploads
-from threefold.upkeep.prune.prune import Prune
-from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.prune import Prune, PruneReport
 from threefold.upkeep.prune.sparse import Thresholds
 
 NAME = "attachments"

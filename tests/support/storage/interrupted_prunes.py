@@ -11,7 +11,7 @@ from tests.support.storage.pausing_store import PausingStore
 from tests.support.storage.pruning import DAY, ManualClock, prune
 from tests.support.storage.stored_data import T0, StoredData
 from threefold.storage.stores.store import ObjectStore
-from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.prune import PruneReport
 
 
 class StoreView(MemoryStore):

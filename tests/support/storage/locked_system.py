@@ -22,8 +22,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
-from threefold.upkeep.prune.prune import Prune
-from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.prune import Prune, PruneReport
 from threefold.upkeep.prune.renew import Renewal, RenewalResult
 
 

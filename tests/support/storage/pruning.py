@@ -23,8 +23,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
-from threefold.upkeep.prune.prune import Prune
-from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.prune import Prune, PruneReport
 
 DAY = timedelta(days=1)
 RUNS = itertools.count(2)  # the seeds of the runs; 1 is that of a `ManualClock`, and would repeat its ids

@@ -12,7 +12,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.declarations import declare
 from threefold.storage.quorum.degraded import Declaration, decode
 from threefold.storage.quorum.period_keys import period_key
-from threefold.upkeep.scrub.scrub_order import cursor_prefix, remaining_prefixes
+from threefold.upkeep.scrub.scrub_record import cursor_prefix, remaining_prefixes
 
 LIMIT = Declaration(0, 1, Lsn(0), T0.isoformat(), "host", 0, name="degraded/limit/a")
 ENDED_PERIOD = Declaration(0, 1, Lsn(5), T0.isoformat(), "host", 0, Lsn(9), period_key(7, 1, 5, "a"))

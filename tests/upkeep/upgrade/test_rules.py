@@ -20,7 +20,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.protect.registry.known_processes import KnownProcess
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice
 from threefold.upkeep.upgrade import rules
-from threefold.upkeep.upgrade.situation import RunningCluster, Situation, StoredCluster
+from threefold.upkeep.upgrade.rules import RunningCluster, Situation, StoredCluster
 from threefold.upkeep.upgrade.steps import dump_steps, postgresql_steps, threefold_steps
 
 NOW, SIZE = "2026-05-04T10:00:00+00:00", 16 * 2**20

@@ -35,8 +35,8 @@ from threefold.kernel.process.start_mark import mark_start
 from threefold.kernel.report import log_event
 from threefold.protect.leader.agent_process import AgentProgram, keep_agent
 from threefold.protect.leader.background import StartTask, background_tasks
+from threefold.protect.leader.comparison import FormerSystem
 from threefold.protect.leader.deployment import Deployment
-from threefold.protect.leader.other_system import FormerSystem
 from threefold.protect.leader.production_choice import judge_after_failure, with_way_back
 from threefold.protect.leader.run import protect as protect_until
 from threefold.protect.leader.site_paths import spool_of

@@ -26,8 +26,7 @@ from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.upkeep.lost_data.daily_check import check_for_damage, scrub_all
 from threefold.upkeep.prune.full_stores import measure_rooms
-from threefold.upkeep.prune.prune import Prune
-from threefold.upkeep.prune.prune_report import PruneReport
+from threefold.upkeep.prune.prune import Prune, PruneReport
 from threefold.upkeep.prune.prune_wiring import thresholds_of
 from threefold.upkeep.prune.store_clocks import policy_for_prune
 from threefold.upkeep.scrub.spot_check import SpotReport

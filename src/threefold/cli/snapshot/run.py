@@ -29,7 +29,7 @@ from threefold.protect.leader.production_choice import naming_successor, require
 from threefold.protect.production.judgement import read_postmaster
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
 from threefold.protect.snapshot.needed_log import snapshot_log
-from threefold.protect.snapshot.pace import Pace
+from threefold.protect.snapshot.packing import Pace
 from threefold.protect.snapshot.parent import Incremental
 from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
 from threefold.protect.snapshot.server_link import ServerLink, StandbyUnavailable, ViaStandby, standby_errors

@@ -31,8 +31,8 @@ from threefold.settings.components import Components
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.vault.chunk_store import Vault
 from threefold.upkeep.upgrade import rules
-from threefold.upkeep.upgrade.observe import until_recoverable
-from threefold.upkeep.upgrade.situation import Situation, Stage
+from threefold.upkeep.upgrade.observe import situation_of, until_recoverable
+from threefold.upkeep.upgrade.rules import Situation, Stage
 from threefold.upkeep.upgrade.steps import (
     COPY_AGAIN,
     RELEASE_SOURCE,
@@ -42,7 +42,6 @@ from threefold.upkeep.upgrade.steps import (
     postgresql_steps,
     threefold_steps,
 )
-from threefold.upkeep.upgrade.upgrade_wiring import situation_of
 
 _FINISH_TIMEOUT_S: Final = 45.0
 _FINISH_POLL_S: Final = 1.0

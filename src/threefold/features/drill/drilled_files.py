@@ -21,7 +21,7 @@ from threefold.kernel.output.words import plural, size
 from threefold.protect.applications.database_pattern import is_pattern, prefix_of
 from threefold.protect.files.restoring.doubts import gap_notes
 from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.rows.databases import has_tables
+from threefold.protect.files.rows.queries import has_tables
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.rows.references import Findings, Folder, check_references
 from threefold.protect.files.sources.holes import FileNamer, space_of

@@ -44,7 +44,7 @@ from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.protect.snapshot.needed_log import snapshot_log
-from threefold.protect.snapshot.pace import Pace
+from threefold.protect.snapshot.packing import Pace
 from threefold.protect.snapshot.run import take_snapshot
 from threefold.protect.snapshot.server_record import record_server
 from threefold.protect.snapshot.settled import until_settled

@@ -29,12 +29,11 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.applications.database_pattern import is_pattern
-from threefold.protect.files.rows.databases import databases_of
 from threefold.protect.files.rows.findings import RowSource
+from threefold.protect.files.rows.queries import databases_of
 from threefold.protect.files.rows.references import Connection, Fault, Folder, check_references, normalised, read_only
-from threefold.protect.files.sources.mounts import remote_file_system
+from threefold.protect.files.sources.mounts import is_volume, remote_file_system
 from threefold.protect.files.sources.source import excluding
-from threefold.protect.files.sources.volumes import is_volume
 from threefold.protect.files.watching.watch_limit import watch_limit
 from threefold.protect.reports.files_beacon import FilesProblemKind, SetStatus
 from threefold.storage.files.version import shown

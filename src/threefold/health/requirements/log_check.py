@@ -23,8 +23,7 @@ from threefold.protect.leader.continuity import Continuation, NewPart
 from threefold.protect.leader.log_init import is_uninitialised, open_or_create_log
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import judge_primary
-from threefold.protect.production.standing import is_chosen
-from threefold.protect.production.wording import explanation
+from threefold.protect.production.standing import explanation, is_chosen
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.heirs import Heirs, ready_heirs

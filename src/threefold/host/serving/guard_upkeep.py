@@ -25,8 +25,8 @@ from threefold.protect.leader.production_choice import judge_despite, standing_r
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.protect.primary.commit_wait import guard_stands_in
 from threefold.protect.production.judgement import Judgement, too_few_stores
+from threefold.protect.production.standing import explanation
 from threefold.protect.production.succession import Chain
-from threefold.protect.production.wording import explanation
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.settings.components import Components

@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from threefold.protect.production.standing import LogHead, Role, Server, Standing, standing_of
+from threefold.protect.production.standing import LogHead, Role, Server, Standing, explanation, standing_of
 from threefold.protect.production.succession import Chain, Succession, completed
-from threefold.protect.production.wording import explanation
 
 
 @dataclass(frozen=True, slots=True)

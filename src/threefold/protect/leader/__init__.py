@@ -5,7 +5,7 @@ together with its part of the log (quorum/parts.py). Each route below names the 
 
 **Becoming the leader.** `run.py` reads which site is active, and `leader_loop.py` leads for that site's primary, one
 epoch after another. `primary_connector.py` connects to the primary, and `log_init.py` opens or creates the log.
-`comparison.py` compares the two by the rules of `continuity.py` and `other_system.py`. `election_poll.py` waits until
+`comparison.py` compares the two by the rules of `continuity.py` and `comparison.py`. `election_poll.py` waits until
 `election.py` allows a take-over. `candidacy.py` then claims an epoch, and has the safety argument. `epoch_leader.py`
 runs and ends the epoch, `epoch.py` connects its components, `wal_receiver.py` keeps the stream alive, and `voters.py`
 looks after the stores. All of them get their settings and services from `deployment.py`.
@@ -14,32 +14,32 @@ looks after the stores. All of them get their settings and services from `deploy
 stores its succession.
 
 **A commit.** `stream.py` receives the WAL, and `group_commit.py` says how long a commit waits for others.
-`gathering.py` holds back the WAL for which no commit waits.
+`group_commit.py` holds back the WAL for which no commit waits.
 `storage/quorum/appender.py` decides which objects to create, and `storage/quorum/log_writer.py` creates them with
 `storage/stores/frame_stream.py` or `storage/stores/remote.py`. When they are on two stores, `stream.py` reports the new
-position to PostgreSQL. If a spool is configured, `spool_manager.py` and `spool_file.py` keep the WAL on the local disk
-while fewer than two stores answer.
+position to PostgreSQL. If a spool is configured, `spool_manager.py` and `spool_manager.py` keep the WAL on the local
+disk while fewer than two stores answer.
 
 **A promotion by Patroni.** `postgres/hosts.py` finds the primary. `features/patroni/catch_up.py` calls
 `catch_up_fence.py`, which checks the replica with `replica.py` and ends the log for the old primary. `admission.py`
-then keeps every DRaaS server from leading for that primary, by the rules of `storage/quorum/heirs.py`. `fenced_wait.py`
+then keeps every DRaaS server from leading for that primary, by the rules of `storage/quorum/heirs.py`. `admission.py`
 writes the beacon meanwhile.
 
 **A store that was away, or is replaced.** `voters.py` fills the store with `fill.py`, except for the copies that
-`fill_later.py` expects to be on their way. `fill_documents.py` and
+`voters.py` expects to be on their way. `fill.py` and
 `fill_files.py` have the rules for documents and for the application's files. `store_replacement.py` has the steps of a
 replacement.
 
-**A new part of the log.** `part_report.py` logs what stays recoverable, and `part_snapshot.py` takes the part's first
+**A new part of the log.** `part_snapshot.py` logs what stays recoverable, and `part_snapshot.py` takes the part's first
 snapshot with `snapshot_process.py`.
 
-**A switch to another site.** `site_poll.py` decides how often the active site is read, and `read_ahead.py` reads the
+**A switch to another site.** `run.py` decides how often the active site is read, and `read_ahead.py` reads the
 log before the take-over needs it. `agent_process.py` keeps the agent of the recovery site running, as one of the tasks
 of `background.py`.
 
-**The status, and an idle system.** `beacon_writer.py` publishes the leader's status, and `log_delay.py` says why
+**The status, and an idle system.** `beacon_writer.py` publishes the leader's status, and `beacon_writer.py` says why
 the log is behind. `idleness.py` decides when that
-may happen rarely, `spared_beacon.py` which store gets it rarely,
+may happen rarely, `idleness.py` which store gets it rarely,
 and `protect/reports/wake_up.py` ends the idleness for another process. The failure detector's side of
 an idle system is in `features/failover/detection/monitor.py`.
 

@@ -192,7 +192,7 @@ class _Fence:
             replay_to = await self._check(extent)
             _check_not_overtaken(replica, before.found, extent.found)
         except (Refused, Unavailable):
-            # The fenced leader waits for this epoch's slot 0 before it leads again (fenced_wait.py).
+            # The fenced leader waits for this epoch's slot 0 before it leads again (admission.py).
             await self._driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
             raise
         ready = replica.replayed >= replay_to

@@ -3,6 +3,9 @@
 `protect` and `check` both use this module, so they always reach the same decision. If a store or the primary does not
 answer, the fact is unknown and Unavailable is raised: only known facts begin a new part of the log. `snapshot` uses
 the same reading of WAL to compare two servers. Nothing is changed.
+
+`part_for_successor` decides about a primary that is another database system than the newest part of the log, as after
+pg_upgrade.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from functools import partial
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import Identity, ReplicationLink, StreamEnd
@@ -29,14 +32,13 @@ from threefold.protect.leader.continuity import (
     WholeRecordFrom,
     continuation,
     history_mismatch,
+    other_system,
     require_same_system,
     wal_diverged,
     wal_removed,
 )
 from threefold.protect.leader.log_init import Log
-from threefold.protect.leader.other_system import part_for_successor
-from threefold.protect.leader.spool_file import SpoolFile
-from threefold.protect.leader.spool_manager import SpoolManager
+from threefold.protect.leader.spool_manager import SpoolFile, SpoolManager
 from threefold.protect.production.origin import FIRST_SERVER, server_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
@@ -47,6 +49,7 @@ from threefold.storage.quorum.read_procedure import read_log
 from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S, Extent, read_wal
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.timelines import open_history
+from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 
 # Histories that diverged at any earlier point differ in their last bytes: every record contains the position of the
@@ -55,6 +58,29 @@ _COMPARED_BYTES = 256 * 1024
 # How much is read after a fork at first: an incomplete record is rarely longer.
 _AFTER_FORK_BYTES = 32 * 1024 * 1024
 _MAX_ATTEMPTS = 4
+
+
+class FormerSystem(Refused, kind="Refused"):
+    """The primary is the database system of an earlier part of the log, such as a clone from before an upgrade."""
+
+
+async def part_for_successor(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, *, part: int, systems: Sequence[int], primary: int
+) -> NewPart:
+    """Decide that a new part of the log follows ``part``, if an operator has accepted another database system.
+
+    ``primary`` is the system identifier of that system, and ``systems`` has those of the log's parts. Without the
+    acceptance, raises Unavailable during an upgrade, so that the DRaaS server waits, and Refused at any other time.
+    """
+    notice = await read_notice(stores, keyring)
+    if notice.successor and notice.accepts(primary, after_part=part):
+        return NewPart(notice.successor.reason, lacks=False, successor=primary)
+    if notice.in_progress:
+        raise Unavailable(
+            f"the primary is database system {primary}, which is not accepted yet", hint="threefold upgrade accept"
+        )
+    refusal = other_system(systems[-1], primary)
+    raise FormerSystem(refusal.message, hint=refusal.hint) if primary in systems else refusal
 
 
 class HeldBack(Unavailable, kind="Unavailable"):

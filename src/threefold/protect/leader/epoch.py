@@ -16,7 +16,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.machine.resources import is_memory_short
 from threefold.protect.leader.candidacy import Leadership
 from threefold.protect.leader.deployment import Deployment
-from threefold.protect.leader.gathering import Gathering
+from threefold.protect.leader.group_commit import Gathering
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.spool_manager import SpoolManager
 from threefold.protect.leader.stream import Stream

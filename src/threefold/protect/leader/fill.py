@@ -8,26 +8,36 @@ The files agent writes to the stores on its own, so only a regular pass finds th
 All copies leave the uplink to commits (storage/line).
 
 The notice of an upgrade is the one exception: it is a beacon, and a newer one replaces an older one.
+
+**Stored documents** (`DocumentRule`, quorum/document_procedures.py).
+A copy that only one store holds may be that of a writer who has lost the name to another. So it is copied only if all
+sources have answered, and not to a joining store while the old three stores can still decide the name.
+
+**Stray files** are recognised among the listed keys, and so is a listing that lacks objects (stores/strays.py).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.machine.resources import is_memory_short
 from threefold.protect.leader.deployment import Deployment
-from threefold.protect.leader.fill_documents import DocumentRule
 from threefold.protect.leader.fill_files import JOURNAL, slot_copy
-from threefold.protect.leader.fill_strays import has_omission, stray_claims, strays_among
-from threefold.storage.kinds import Care, kind_of, prefixes_with
+from threefold.storage.kinds import Care, has_key_form, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.bundles import entries_in
+from threefold.storage.quorum.claim import skips_numbers
+from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.deferred_entries import is_deferred
-from threefold.storage.quorum.objects import Codec, ObjectKind
+from threefold.storage.quorum.document_procedures import Copies
+from threefold.storage.quorum.documents import open_document
+from threefold.storage.quorum.objects import SEAL_BYTES, Codec, ObjectKind
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.upgrade_notice import copy_notice
@@ -35,8 +45,13 @@ from threefold.storage.quorum.validation import EntryFilter, fits_slot
 from threefold.storage.stores.confirm import Stored
 from threefold.storage.stores.copies import create_in_background
 from threefold.storage.stores.store import Gone, ObjectStore, Obstructed, Unknown, Unreadable, list_keys, list_pages
+from threefold.storage.stores.strays import is_stray, omitted_key
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.verification import verify_object
+
+_SUCCESSION = re.compile(r"documents/successions/\d+")
+
+Sizes = Mapping[str, int]  # one source's listing
 
 _PARALLEL_SMALL = 8  # one at a time would take hours with a distant store
 _PARALLEL_LARGE = 2  # for segments and packs, because each copy holds one in memory
@@ -44,6 +59,83 @@ _FILLED = prefixes_with(Care.FILL)
 # A joining store (store_replacement.py) may get the prefixes in AHEAD at any time. The last pass copies those in LAST.
 AHEAD = prefixes_with(Care.JOIN_EARLY)
 LAST = prefixes_with(Care.JOIN)
+
+
+@dataclass(frozen=True, slots=True)
+class DocumentRule:
+    """The rule by which a fill chooses among the sources' copies of a document.
+
+    With ``settled_only``, only a copy that two sources hold is chosen. ``leaving`` is the store that is being replaced;
+    it is also asked if the sources differ.
+    """
+
+    settled_only: bool = False
+    leaving: ObjectStore | None = None
+
+    async def copy_of(self, key: str, sources: Sequence[ObjectStore], keyring: Keyring) -> bytes | Unknown | None:
+        """Return the copy of a document that the filled store should get, or None if no copy qualifies.
+
+        Returns Unknown instead of None if a source did not answer. A damaged document does not keep a store from
+        voting: a scrub reports it. A succession that is only obstructed does, because its absence would decide.
+        """
+        copies = Copies(partial(open_document, key, keyring))
+        answers = await asyncio.gather(*(each.read(key) for each in sources))
+        for store, answer in zip(sources, answers, strict=True):
+            copies.add(store.name, answer)
+        complete = len(copies.answered) == len(sources)
+        one_is_enough = complete and len(sources) >= QUORUM and not self.settled_only
+        if self.leaving is not None and len(copies.sealed) > 1:
+            copies.add(self.leaving.name, await self.leaving.read(key))
+        best = copies.best()
+        if best is not None and (len(copies.holders()) >= QUORUM or one_is_enough):
+            return copies.sealed[best]
+        obstructed = [each for each in answers if isinstance(each, Obstructed)]
+        if best is None and obstructed and _SUCCESSION.fullmatch(key):
+            return obstructed[0]
+        return None if complete else Unknown("a store does not answer")
+
+
+def stray_claims(listings: Collection[Sizes], counts: EntryFilter) -> set[str]:
+    """Return the claims that must not be copied, because a second copy would make the next leader skip epochs.
+
+    Two sources together list every claim. A single one may lack some, so nothing is concluded from it.
+    """
+    holders: dict[int, list[str]] = {}
+    for sizes in listings if len(listings) >= QUORUM else ():
+        for key in sizes:
+            if key.startswith(f"{object_keys.EPOCHS}/"):
+                holders.setdefault(object_keys.last_number(key) or 0, []).append(key)
+    return {keys[0] for epoch, keys in holders.items() if skips_numbers(epoch, holders) and not counts(epoch, 0)}
+
+
+async def strays_among(
+    failed: Collection[str], listings: Collection[Sizes], stores: Sequence[ObjectStore], counts: EntryFilter
+) -> set[str]:
+    """Return the strays among the listed keys of which no source has given an intact copy. No entry is one."""
+    strays = set()
+    for key in failed:
+        sizes = [each[key] for each in listings if key in each]
+        is_slot = key.startswith(f"{object_keys.LOG}/") and has_key_form(key)
+        if len(sizes) != 1 or (is_slot and counts(*(int(each, 16) for each in key.split("/")[1:]))):
+            continue
+        # Outside the log, only a seal is needed.
+        if (is_slot and sizes[0] != SEAL_BYTES) or await is_stray(stores, key):
+            strays.add(key)
+    return strays
+
+
+async def has_omission(target: ObjectStore, prefix: str, listings: Mapping[ObjectStore, Sizes]) -> bool:
+    """Find out whether a source's listing lacks an object that it has. It may then lack one that only it has, too.
+
+    That matters only before the target votes: from then on, its "absent" counts.
+    """
+    listed = {key for sizes in listings.values() for key in sizes}
+    unlisted = {source: keys for source, sizes in listings.items() if (keys := listed - sizes.keys())}
+    if not unlisted or isinstance(await target.read(object_keys.FORMAT, length=1), bytes):
+        return False
+    return any([await omitted_key(source, prefix, keys) for source, keys in unlisted.items()])
+
+
 _ALL_DOCUMENTS = DocumentRule()
 
 
@@ -81,7 +173,7 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
 
     ``counts(epoch, slot)`` says whether an entry belongs to the log. ``progress`` is called with the size of each
     copied object. For a joining store, ``first_deferred`` is the key of the slot from which on entries may be left out
-    (deferred_entries.py). ``postpones(key, size)`` leaves an object to a later pass (fill_later.py). ``pending()``
+    (deferred_entries.py). ``postpones(key, size)`` leaves an object to a later pass (voters.py). ``pending()``
     returns the keys that the log's writer is about to send to the target. ``leaving`` is the store that the target
     replaces, which can show that a key without an intact copy is a stray.
     """

@@ -1,4 +1,4 @@
-"""Decides when the leader is idle, and so sends few requests to the stores. Pure: the time is an argument.
+"""Decides when the leader sends fewer requests to the stores. Pure: the time is an argument.
 
 The leader is idle when, for `QUIET_S`, its status has been free of faults, the primary has sent little WAL, and no
 process has asked for it. The registry must permit it too. Idleness affects how soon other processes learn of a failure,
@@ -9,6 +9,11 @@ does the end of a WAL segment: each snapshot causes one, and the monitoring then
 
 With *sparse* beacons, which a frugal system has (storage/terms.py), frequent WAL leaves the leader idle too, and
 `_SPARSE_QUIET_S` is enough.
+
+While the leader is not idle, one store can miss most beacons (`SparedBeacon`).
+Any two stores include one with a current beacon, so the store that charges most can be *spared*. It gets the beacon
+that announces this, and then one every `SPARSE_BEACON_S`. It gets every beacon during a fault, and after a request to
+wake up through the stores: that reader may reach no other store.
 """
 
 from __future__ import annotations
@@ -19,7 +24,7 @@ from typing import Final
 
 from threefold.protect.primary.commit_wait import Effect, effect_of
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.protect.reports.store_writes import STALE_S
+from threefold.protect.reports.store_writes import STALE_S, StoreWrites
 
 QUIET_S: Final = 30.0
 _SPARSE_QUIET_S: Final = 10.0
@@ -28,6 +33,8 @@ _SPARSE_QUIET_S: Final = 10.0
 MAX_BURSTS: Final = 6
 _PERMITTED_FOR_S: Final = 1800.0
 _REFUSED_FOR_S: Final = 300.0
+
+_AFTER_REQUEST_S: Final = 30.0
 
 
 class Idleness:
@@ -104,3 +111,29 @@ def is_well(status: LeaderStatus) -> bool:
         # With an unknown effect, our role may also be unable to see the sessions that ask for a beacon.
         and all(effect_of(each) is not Effect.UNKNOWN for each in report.problems)
     )
+
+
+class SparedBeacon:
+    """Tracks whether ``store`` is spared. ``first`` is the beacon that has announced it, or None."""
+
+    def __init__(self, store: str, writes: StoreWrites) -> None:
+        self.store = store
+        self.first: LeaderStatus | None = None
+        self._writes = writes
+        self._requested_at = -inf
+
+    def requested(self, now: float) -> None:
+        """Record that a reader has asked for beacons through the stores."""
+        self._requested_at = now
+
+    def announced(self, status: LeaderStatus, now: float) -> str:
+        """Return the store that the beacon with this status names as spared, or ""."""
+        return self.store if is_well(status) and now - self._requested_at >= _AFTER_REQUEST_S else ""
+
+    def skips(self, status: LeaderStatus, now: float) -> bool:
+        """Decide whether the store misses this beacon."""
+        return bool(status.spared) and self.first is not None and self._writes.may_skip(self.store, now)
+
+    def written(self, status: LeaderStatus) -> None:
+        """Record that this beacon was written."""
+        self.first = (self.first or status) if status.spared else None

@@ -19,20 +19,17 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
-from threefold.protect.leader.admission import Admission, Barred
+from threefold.protect.leader.admission import Admission, Barred, BarredBeacon, wait_for_catch_up
 from threefold.protect.leader.candidacy import Candidate, Leadership
-from threefold.protect.leader.comparison import Comparison
+from threefold.protect.leader.comparison import Comparison, FormerSystem
 from threefold.protect.leader.deployment import Deployment
 from threefold.protect.leader.election import Contender, TakeoverTimeouts
 from threefold.protect.leader.election_poll import Outcome, wait_for_leadership
 from threefold.protect.leader.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.epoch_leader import Leader
-from threefold.protect.leader.fenced_wait import BarredBeacon, wait_for_catch_up
 from threefold.protect.leader.fork_notice import ForkNotice
 from threefold.protect.leader.log_init import Log, NewLog, open_or_create_log
-from threefold.protect.leader.other_system import FormerSystem
-from threefold.protect.leader.part_report import report_new_part
-from threefold.protect.leader.part_snapshot import PartSnapshot
+from threefold.protect.leader.part_snapshot import PartSnapshot, report_new_part
 from threefold.protect.leader.primary_connector import PrimaryConnector
 from threefold.protect.leader.production_gate import ComparedLog, NotProduction, ProductionGate
 from threefold.protect.leader.spool_manager import SpoolManager

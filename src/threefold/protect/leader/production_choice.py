@@ -18,10 +18,9 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import SESSION, Judgement, find_successor, judge_primary, too_few_stores
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.server_marks import ServerMarks
-from threefold.protect.production.standing import Role, Standing, is_chosen
+from threefold.protect.production.standing import Role, Standing, advice, explanation, is_chosen
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.production.succession import next_choice
-from threefold.protect.production.wording import advice, explanation
 from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.components import Components, active_site_reader, open_parts, open_unchecked, primary_of

@@ -23,6 +23,7 @@ from threefold.protect.production.standing import (
     Server,
     Standing,
     cause_of_succession,
+    explanation,
     is_chosen,
     is_owed_the_log,
     standing_of,
@@ -31,7 +32,6 @@ from threefold.protect.production.standing import (
 from threefold.protect.production.stored_chain import StoredChain
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.production.succession import Cause, Chain, Succession, choices_in_force, next_choice
-from threefold.protect.production.wording import explanation
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold.storage.quorum.claim import SUCCESSION, may_have_succession
 from threefold.storage.quorum.driver import Driver

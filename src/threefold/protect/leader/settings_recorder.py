@@ -3,7 +3,7 @@
 The WAL does not contain them, so a recovery would otherwise have those of the snapshot
 (recover/server_settings/recorded_settings.py). The recorder has its own task and connections, and no commit waits for
 it. It reads the stores once in an epoch; after that it sends requests only when the primary has loaded its
-configuration again. Prune deletes the documents that no snapshot needs (upkeep/prune/old_settings.py).
+configuration again. Prune deletes the documents that no snapshot needs (upkeep/prune/wal_needs.py).
 """
 
 from __future__ import annotations

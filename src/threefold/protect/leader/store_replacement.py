@@ -36,8 +36,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.report import Report
-from threefold.protect.leader.fill import AHEAD, LAST, fill
-from threefold.protect.leader.fill_documents import DocumentRule
+from threefold.protect.leader.fill import AHEAD, LAST, DocumentRule, fill
 from threefold.protect.leader.fill_files import fence_sets
 from threefold.protect.leader.log_init import admit
 from threefold.storage.quorum import object_keys

@@ -31,8 +31,7 @@ from threefold.kernel.output.metrics import Histogram
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.messages import Keepalive, WalData
 from threefold.postgres.replication.socket_watch import SocketWatch
-from threefold.protect.leader.gathering import Gathering
-from threefold.protect.leader.group_commit import GroupCommit
+from threefold.protect.leader.group_commit import Gathering, GroupCommit
 from threefold.protect.leader.spool_manager import STALLED_S, SpoolManager
 from threefold.protect.primary.commit_wait import PrimaryState
 from threefold.storage.quorum.constants import WINDOW

@@ -2,6 +2,10 @@
 
 It drops a store that lost its data or returned to an older state, fills one that was away, and ends the epoch when
 another store can vote.
+
+A regular comparison of the stores sends no copy that its writer may still be sending (`SecondLook`).
+On a narrow line, the third copy of a pack arrives minutes after the other two. So a large object is copied only if the
+previous comparison has missed it too.
 """
 
 from __future__ import annotations
@@ -17,7 +21,6 @@ from threefold.protect.leader.candidacy import Leadership
 from threefold.protect.leader.deployment import Deployment
 from threefold.protect.leader.epoch import WAITING_S, Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.fill import fill_voter
-from threefold.protect.leader.fill_later import SecondLook
 from threefold.protect.leader.fill_pruned import remove_pruned
 from threefold.protect.leader.log_init import Log, admit, revoke
 from threefold.protect.leader.store_replacement import JoiningStore
@@ -25,6 +28,7 @@ from threefold.protect.reports.leader_beacon import StoreLine
 from threefold.protect.reports.store_writes import StoreWrites
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules, the_line
+from threefold.storage.line.uplink import Speed
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.deferred_entries import first_deferred_key
 from threefold.storage.quorum.receipts import exists, read_receipts, rollback_reason
@@ -43,6 +47,27 @@ _SWEEP_EVERY = 300  # every so many rounds each store is compared in full, even 
 _IDLE_MEMORY_PERIOD_S = 55.0
 _IDLE_ROUND = 1 / 36  # what a round of an idle leader counts towards the next sweep
 _FRUGAL_ROUND = 1 / 6  # the same in a frugal system that is in use: providers bill a listing like a write
+
+
+class SecondLook:
+    """Remembers the large objects that one store lacked. ``speed`` is that of the creates to this store."""
+
+    def __init__(self, speed: Speed) -> None:
+        self._speed = speed
+        self._before: set[str] = set()
+        self._now: set[str] = set()
+
+    def begin(self) -> None:
+        """Start the next comparison."""
+        self._before = self._now
+        self._now = set()
+
+    def postpones(self, key: str, size: int) -> bool:
+        """Decide whether a missing object is left to the next comparison."""
+        if not (self._speed.is_measured and self._speed.is_slow_for(size)):
+            return False
+        self._now.add(key)
+        return key not in self._before
 
 
 class Voters:

@@ -7,7 +7,7 @@ and `status`. Its facts have three sources:
 - A recovered database carries its id in its timeline's history file (`origin.py`).
 - A server remembers in replication slots that it is a copy, or that a person has chosen it (`server_marks.py`).
 
-`life.py` says which beacons prove a living primary, and `wording.py` explains a standing to a person. `open_fork.py`
+`life.py` says which beacons prove a living primary, and `standing.py` explains a standing to a person. `open_fork.py`
 and `stored_fork.py` cover a copy that may be the real production.
 docs/explanation/production.md describes the design and its limits.
 """

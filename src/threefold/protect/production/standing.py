@@ -18,16 +18,23 @@ the next one takes the record's number itself, before its slot 0. No epoch adds 
 
 A clone has the id of its original, so the chain cannot tell the two apart until a person chooses one. Host names are
 cloned too, and decide nothing.
+
+`explanation` and `advice` tell a person why a server is not production, and which command changes that.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from threefold.protect.production.origin import FIRST_SERVER, Origin
 from threefold.protect.production.succession import Cause, Chain, Succession, next_choice, replacements
+
+if TYPE_CHECKING:
+    from threefold.protect.reports.leader_beacon import LeaderStatus
+
 
 # After a recovery has read a beacon, so many further ones may still describe the primary as it was before its loss.
 _LATE_BEATS: Final = 2
@@ -236,3 +243,45 @@ def _has_production_lived(origin: Origin, chain: Chain, log: LogHead) -> bool:
     has_reported = epoch > 0 and log.life > (epoch, beat + _LATE_BEATS)
     has_changed = origin.successions is not None and any(each.replaces for each in chain[origin.successions :])
     return has_reported or has_changed or log.is_beyond(origin.log_end)
+
+
+def explanation(standing: Standing, leader: LeaderStatus | None = None) -> str:
+    """Say what the server is, and where production is instead. Returns "" for production."""
+    if standing.role is Role.PRODUCTION:
+        return ""
+    if standing.role is Role.CANDIDATE:
+        return "this recovered database has not taken over from production yet"
+    if standing.role is Role.COPY:
+        return f"this database is an unprotected copy: production is another server{_whereabouts(leader)}"
+    if (by := standing.by) is None:
+        return f"this primary was replaced: a recovered or promoted server has taken over{_whereabouts(leader)}"
+    successor = "a recovered server" if by.cause == Cause.RECOVERY else "another server"
+    how = "" if by.cause == Cause.RECOVERY else " on request"
+    return f"this primary was replaced at {_moment(by.at)}: {successor} has taken over{how} (Threefold on {by.host})"
+
+
+def advice(standing: Standing, *, take_over: str, detach: str) -> str:
+    """Name the ways on for a replaced server or a copy, one in each line. A command is "" if that is impossible."""
+    if standing.role is Role.REPLACED:
+        lines = ["let the application use the new production, and copy what exists only here"]
+        lines.append(f"then, before you stop this PostgreSQL: {detach}" if detach else "then stop this PostgreSQL")
+        way_on = "or to go on with this database, without the successor's changes"
+    else:
+        lines = [f"to keep it as a copy, without Threefold: {detach}"] if detach else []
+        way_on = "to make it production, which stops the other server"
+    if take_over:
+        lines.append(f"{way_on}: {take_over}")
+    return "\n".join(lines)
+
+
+def _whereabouts(leader: LeaderStatus | None) -> str:
+    """Name the host of production's DRaaS server, and the last sign of life of its primary."""
+    if leader is None:
+        return ""
+    last = leader.commits.wal_end_at if leader.commits else ""
+    return f" (Threefold on {leader.host}, last sign of life: {_moment(last or leader.at)})"
+
+
+def _moment(iso: str) -> str:
+    """Format an ISO 8601 time in UTC, to the second."""
+    return f"{datetime.fromisoformat(iso).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"

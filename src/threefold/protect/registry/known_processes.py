@@ -18,7 +18,7 @@ class KnownProcess:
     """A process that registered, or one of an earlier build: that has no ``version`` and no ``features``.
 
     ``role``: its verb. ``keys``: the beacons that show it. ``seen``: when it last wrote, ISO 8601; "": unknown.
-    ``running``: it was seen to run (live_processes.py). ``pid_namespace``: where its process id is valid; 0: unknown.
+    ``running``: it was seen to run (feature_registry.py). ``pid_namespace``: where its process id is valid; 0: unknown.
     ``uses``: the name and a digest of each part of the settings and keys that it has read at its start.
     """
 

@@ -5,7 +5,7 @@ leader writes it every two minutes, after new WAL, and on request (wake_up.py). 
 (storage/terms.py) saves further writes, and each beacon announces that:
 
 - ``is_sparse``: the leader stays idle although commits go on. The log may then reach beyond ``settled``.
-- ``spared``: this store gets a beacon only every `SPARSE_BEACON_S` (protect/leader/spared_beacon.py). A reader of two
+- ``spared``: this store gets a beacon only every `SPARSE_BEACON_S` (protect/leader/idleness.py). A reader of two
   stores still has a current one. To a reader of that store alone, the leader is idle.
 
 It serves liveness only (invariant 2). A waiting server observes with its own clock whether the beacon *changes*. Only

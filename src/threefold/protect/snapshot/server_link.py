@@ -1,4 +1,9 @@
-"""The server that a snapshot reads: the primary, or a standby."""
+"""The server that a snapshot reads: the primary, or a standby.
+
+A server whose backup would lack a tablespace is refused.
+An in-place tablespace is a folder in ``pg_tblspc``, not a link. PostgreSQL 15 lists only the links (xlog.c), and with
+TABLESPACE_MAP it skips the rest of that folder (basebackup.c). Its backup manifest lacks those files too.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +13,18 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final, Protocol
 
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.output.progress import Progress
 from threefold.postgres.replication.base_backup import BackupEvent
 from threefold.postgres.replication.connection import Identity
+from threefold.postgres.sql import read_only_session
 
 _STANDBY_HINT: Final = "`threefold status` shows the standby; to do without it: `threefold snapshot --from primary`"
+
+_INCLUDED_SINCE: Final = 16
+_IN_PLACE: Final = """\
+SELECT convert_to(spcname, getdatabaseencoding()) AS name FROM pg_tablespace
+ WHERE pg_tablespace_location(oid) = 'pg_tblspc/' || oid ORDER BY spcname"""
 
 
 class ServerLink(Protocol):
@@ -94,3 +106,23 @@ class ViaStandby:
         with standby_errors():
             async for event in self.standby.base_backup(label=label, fast=fast, previous=previous):
                 yield event
+
+
+async def refuse_omitted_tablespaces(dsn: str, major: int, progress: Progress) -> None:
+    """Raise Refused if the server has an in-place tablespace that its version leaves out of a base backup.
+
+    A server that accepts no SQL session still gets its snapshot, with a note.
+    """
+    if major >= _INCLUDED_SINCE or not dsn:
+        return
+    try:
+        async with read_only_session(dsn, application_name="threefold snapshot") as link:
+            names = [row["name"].decode(errors="replace") for row in await link.rows(_IN_PLACE)]
+    except ThreefoldError as error:
+        progress.note(f"cannot check for in-place tablespaces, which this snapshot would lack: {error.message}")
+        return
+    if names:
+        raise Refused(
+            f"PostgreSQL {major} omits in-place tablespaces from a snapshot: {', '.join(names)}",
+            hint="move their contents with ALTER ... SET TABLESPACE, drop them, and take the snapshot again",
+        )

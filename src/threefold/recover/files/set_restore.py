@@ -42,9 +42,8 @@ from threefold.protect.files.restoring.in_place import stored_as_folders
 from threefold.protect.files.restoring.parents import guessed_parent_notes, is_recorded
 from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
 from threefold.protect.files.sources.folder import followed_folders
-from threefold.protect.files.sources.mounts import mounted_within
+from threefold.protect.files.sources.mounts import ends_with_container, is_volume, mounted_within
 from threefold.protect.files.sources.source import excluding
-from threefold.protect.files.sources.volumes import ends_with_container, is_volume
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors

@@ -29,7 +29,7 @@ from threefold.kernel.output.words import shown_path
 from threefold.postgres.binaries import Account, find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import chown_tree
-from threefold.protect.files.sources.volumes import ends_with_container
+from threefold.protect.files.sources.mounts import ends_with_container
 from threefold.recover.conf_overrides import HISTORY_MARKS, PROMOTED, REPLAYING
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import MARKER, MARKER_DRAFT, Marker, read_marker, write_marker

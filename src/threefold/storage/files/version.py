@@ -58,7 +58,7 @@ class Version(NamedTuple):
     The change happened after the agent had received the WAL up to ``after`` on ``line`` (quorum/parts.py), and was read
     when it had received it up to ``before``. ``changed_us`` is its time by the primary's clock. ``watched`` says that
     the kernel reported the change directly. Otherwise a scan found it, ``after`` may be much earlier, and the time is
-    an estimate (protect/files/storing/dating.py).
+    an estimate (protect/files/storing/batch.py).
     """
 
     path: bytes

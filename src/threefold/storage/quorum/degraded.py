@@ -8,7 +8,7 @@
 
 Each is created once on every store that answers, encrypted, with its object key as associated data. A reader of the log
 reports a declaration that it finds on any store. While no store answers, the declaration is only in the spool
-(protect/leader/spool_file.py) or in the guard's folder; it is the first object written when a store is back.
+(protect/leader/spool_manager.py) or in the guard's folder; it is the first object written when a store is back.
 """
 
 from __future__ import annotations

@@ -17,13 +17,15 @@ never holds a manifest whose packs were deleted there.
 
 A killed run leaves its delete intent, which a run on the next day removes. The objects of expired file versions are
 deleted only while every listing store has the objects that replace them.
+
+The fields of `PruneReport` are those of `threefold prune --json`.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
 
@@ -31,10 +33,13 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.output import words
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.object_keys import FILES, WAL
+from threefold.storage.quorum.objects import ZERO_LSN
 from threefold.storage.stores.store import Locked, ObjectStore, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.copy_records import gap_record
@@ -44,15 +49,13 @@ from threefold.storage.vault.retention import RetentionPolicy
 from threefold.storage.vault.stored_copy_records import sealed_record
 from threefold.upkeep.prune.file_sets import PrunedSet, by_set, horizon_of
 from threefold.upkeep.prune.full_stores import Rooms, announce
-from threefold.upkeep.prune.listed_sizes import manifest_bytes, total_bytes, uniform_sizes
 from threefold.upkeep.prune.listing import union
 from threefold.upkeep.prune.mark_times import MarkTimes
 from threefold.upkeep.prune.pinning import keep_barriers
-from threefold.upkeep.prune.prune_report import PruneReport
 from threefold.upkeep.prune.reachability import FORK_BYTES, Survey, deletable_now, gap_ends_after
 from threefold.upkeep.prune.repack import Repack, RepackReport
 from threefold.upkeep.prune.sparse import Thresholds, plan_repack
-from threefold.upkeep.prune.survey import PREFIXES, Surveyor, SurveyResult
+from threefold.upkeep.prune.survey import PREFIXES, Surveyor, SurveyResult, manifest_bytes, total_bytes, uniform_sizes
 
 # Keys per delete request. The intent is checked before each batch, and some stores delete the keys one by one, so this
 # bounds how long after the check a delete can happen.
@@ -63,6 +66,46 @@ _INTENT_UNCONFIRMED: Final = (
     "cannot confirm that this run may still delete: it was suspended too long, or fewer than two stores answer"
 )
 _MAX_CONCURRENT_LOCK_QUERIES: Final = 16
+
+
+@dataclass(slots=True)
+class PruneReport:
+    """What a prune run has marked, deleted and kept. Byte counts are totals over all stores."""
+
+    dry_run: bool
+    kept: Mapping[str, str] = field(default_factory=dict)
+    wal_from: Lsn = ZERO_LSN
+    single_moments: list[str] = field(default_factory=list)  # the kept snapshots that keep only their own log
+    marked: list[str] = field(default_factory=list)
+    marked_bytes: int = 0
+    waiting: int = 0  # marked earlier, still within the grace period
+    due: list[str] = field(default_factory=list)  # dry run only: would be deleted
+    deleted: dict[str, int] = field(default_factory=dict)  # store → objects
+    freed_bytes: int = 0
+    spared: list[str] = field(default_factory=list)  # marked, but needed again
+    locked: dict[str, datetime] = field(default_factory=dict)  # due, but under a retention lock until this time
+    waits_for_locked: int = 0  # due, but referenced by a locked manifest
+    held: dict[str, list[str]] = field(default_factory=dict)  # store → keys that the store did not delete
+    away: dict[str, str] = field(default_factory=dict)  # store → why it was skipped or only partly processed
+    repack: RepackReport = field(default_factory=RepackReport)
+    files: dict[str, PrunedSet] = field(default_factory=dict)  # by the name of the set
+    full: list[str] = field(default_factory=list)  # the stores that are full after the run
+    # store → the seconds until a delete frees room there; None if the store does not tell, or never frees it
+    frees_after_s: dict[str, float | None] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+    def explain_what_stays(self, seen: SurveyResult) -> None:
+        """Add notes that say why objects are kept, and on which stores nothing is deleted."""
+        if seen.verdict.blocked:
+            self.notes.append(f"packs and segments are kept: {seen.verdict.blocked}")
+        if seen.verdict.held_by_epoch:
+            self.notes.append(
+                f"{words.size(seen.verdict.held_by_epoch)} of log are kept because the DRaaS server's epoch began "
+                "before them: a prune can delete them after the next epoch has begun"
+            )
+        self.notes += [
+            f"{name} does not list all objects ({why}): nothing is deleted there" for name, why in seen.away.items()
+        ]
 
 
 async def _always_members() -> None:

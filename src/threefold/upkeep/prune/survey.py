@@ -3,6 +3,8 @@
 A listing alone proves neither that an object exists nor that it is lost. Before a snapshot makes another one redundant,
 its objects are queried by key (invariant 2). A store with an incomplete listing is treated as unavailable (invariant
 7).
+
+The listings also give the sizes of objects, for prune's report and its plan of a repack.
 """
 
 from __future__ import annotations
@@ -386,3 +388,19 @@ def _incomplete_revisions(
 def _same_on_all(sizes: Mapping[str, int], stores: set[str]) -> bool:
     """Decide whether all ``stores`` list an object, and with the same size."""
     return stores <= sizes.keys() and len({sizes[name] for name in stores}) == 1
+
+
+def manifest_bytes(survey: Survey, names: Iterable[str]) -> dict[str, int]:
+    """Return the size of each named snapshot's manifest: the largest that a store lists."""
+    return {name: max(survey.listed["snapshots"][snapshot_key(name)].values()) for name in names}
+
+
+def uniform_sizes(survey: Survey) -> dict[str, int]:
+    """Return the sizes of the packs whose listed copies all have the same size."""
+    found = {key: set(sizes.values()) for key, sizes in survey.listed["packs"].items()}
+    return {key: sizes.pop() for key, sizes in found.items() if len(sizes) == 1}
+
+
+def total_bytes(survey: Survey, keys: Sequence[str]) -> int:
+    """Add up the listed sizes of these objects over all stores."""
+    return sum(sum(survey.listed[key.partition("/")[0]].get(key, {}).values()) for key in keys)

@@ -30,12 +30,13 @@ from threefold.protect.snapshot.needed_log import segments_between
 from threefold.storage.kinds import kind_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
-from threefold.storage.quorum.history import Piece
+from threefold.storage.quorum.history import EarlierPart, Piece
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
 from threefold.storage.quorum.recovery_reader import Extent, agreed_format, read_extent
 from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.quorum.upgrade_notice import copy_notice
+from threefold.storage.quorum.validation import entry_filter
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.stores.strays import is_stray
@@ -47,18 +48,24 @@ from threefold.storage.vault.stored_copy_records import read_copy_records
 from threefold.upkeep.prune.file_sets import NeededFiles
 from threefold.upkeep.prune.listing import ListedCopies, holdings, union
 from threefold.upkeep.prune.wal_needs import WalNeeds
-from threefold.upkeep.scrub.log_facts import log_facts
 from threefold.upkeep.scrub.lost_objects import RecoveryPoint, newest_point
 from threefold.upkeep.scrub.repair import NO_SOURCE, Defect, Repairer
 from threefold.upkeep.scrub.repair_plan import IN_A_SEGMENT, LogFacts, position_of, prefix_of
-from threefold.upkeep.scrub.scrub_order import cursor_prefix, remaining_prefixes
-from threefold.upkeep.scrub.scrub_record import ScrubRecord, read_record, write_record
+from threefold.upkeep.scrub.scrub_record import (
+    ScrubRecord,
+    cursor_prefix,
+    read_record,
+    remaining_prefixes,
+    write_record,
+)
 
 _BATCH: Final = 8
 _LARGE_BATCH: Final = 3  # for segments, packs and manifests: limits the memory use
 _SAVE_INTERVAL_S: Final = 5.0
 _MAX_UNREPAIRED: Final = 16  # suspects: they stay suspects, and would otherwise all be downloaded each day
 _MAX_CACHE_AGE_S: Final = 60.0  # for the marks and delete intents of prune, and the objects that snapshots need
+
+_KEPT_STARTS: Final = 3  # slot 0 of the newest epochs is never trimmed (quorum/trim.py)
 
 
 @dataclass(frozen=True, slots=True)
@@ -521,3 +528,28 @@ def _of_covered_entry(findings: Sequence[Defect]) -> list[Defect]:
 def _listed_with_same_size(seen: ListedCopies, only: str) -> bool:
     """Decide whether store ``only`` lists the object with the same size as every other store that lists it."""
     return only in seen.sizes and len(set(seen.sizes.values())) == 1
+
+
+def log_facts(extent: Extent, earlier: Mapping[int, Extent]) -> LogFacts:
+    """Derive the facts about the log's slots that a repair needs. They stay true while a leader writes.
+
+    ``earlier`` holds the earlier parts of the log that have a snapshot. The slots of other earlier parts are not
+    needed.
+    """
+    found = extent.found
+    epochs = sorted({span.epoch for span in found.spans} | {extent.epoch})
+    spans = (*(span for part in extent.earlier for span in part.spans), *found.spans)
+    return LogFacts(
+        counts=entry_filter(spans, -1, lambda: -1),
+        newest_epoch=extent.epoch,
+        covered=found.segment.position if found.segment else (0, 0),
+        kept=frozenset(epochs[-_KEPT_STARTS:]),
+        earlier=tuple((part.ended_by, _covered(part, earlier.get(part.number))) for part in extent.earlier),
+    )
+
+
+def _covered(part: EarlierPart, extent: Extent | None) -> tuple[int, int]:
+    """Return the position (epoch, slot) below which no entry of this earlier part of the log is needed."""
+    if extent is None:
+        return part.ended_by, 0
+    return extent.found.segment.position if extent.found.segment else (0, 0)

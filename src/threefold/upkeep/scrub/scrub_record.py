@@ -3,6 +3,8 @@
 The record includes the cursor of an interrupted scrub, because the DRaaS server keeps no state on disk. Safety does not
 depend on the record (invariant 2). If it is lost, the next scrub starts from the beginning, and the scores lose their
 history. The record is encrypted like every other object.
+
+The cursor is a place in the order in which a scrub visits the kinds of objects (`remaining_prefixes`).
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from typing import Any, Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
 from threefold.upkeep.scrub.repair import Defect
@@ -24,6 +27,11 @@ COMPLETE_KEY: Final = "beacons/scrub-complete"  # the start of the newest comple
 _FORMAT: Final = DocumentFormat("scrub")
 FINDINGS_MAX: Final = 1000  # findings stored in full; further ones are only counted
 DAYS_KEPT: Final = 30
+
+# Earlier releases fail on a cursor with any other prefix, and take "" as the start. So this set never grows.
+_KNOWN_CURSORS: Final = {"keys", "epochs", "members", "switches", "timelines", "log", "wal", "snapshots", "packs"}
+# The kinds whose cursor is "" come first.
+_ORDER: Final = sorted(prefixes_with(Care.SCRUB), key=lambda prefix: prefix in _KNOWN_CURSORS)
 
 
 @dataclass(slots=True)
@@ -129,3 +137,19 @@ async def write_record(stores: Mapping[str, ObjectStore], record: ScrubRecord, k
     if record.is_complete:
         body = _FORMAT.seal({"started": record.started}, COMPLETE_KEY, keyring, nonce_from(clock.new_id()))
         await write_beacon(available, COMPLETE_KEY, body, within=None, wait_for_all=True)
+
+
+def cursor_prefix(prefix: str) -> str:
+    """Return the name under which a scrub's record stores this prefix as its cursor."""
+    return prefix if prefix in _KNOWN_CURSORS else ""
+
+
+def remaining_prefixes(cursor: str, last_key: str) -> list[tuple[str, str]]:
+    """Return the prefixes that a scrub has yet to visit, each with the key after which it begins there.
+
+    ``cursor`` and ``last_key`` are those of the scrub's record. Both are empty for a new scrub.
+    """
+    of_last_key = kind_of(last_key).prefix
+    reached = cursor or of_last_key
+    first = _ORDER.index(reached) if reached in _ORDER else 0
+    return [(prefix, last_key if prefix == reached == of_last_key else "") for prefix in _ORDER[first:]]

@@ -1,19 +1,25 @@
-"""Reads the facts of a `Situation` from the primary and from the stores, and waits for an accepted cluster."""
+"""Collects the `Situation` for `threefold upgrade` from the primary and the stores.
+
+`until_recoverable` waits for an accepted cluster.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Iterable, Mapping
 from contextlib import closing
 from datetime import datetime
 from typing import Final
 
 from threefold.features.failover.agent_beacon import read_agent
+from threefold.features.managed_database.source_wiring import copy_condition
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
+from threefold.postgres.server.control import system_identifier_of
 from threefold.postgres.sql import read_only_session
 from threefold.postgres.wal.layout import parse_size
 from threefold.postgres.wal.timed_records import timed_records
@@ -21,11 +27,16 @@ from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.primary.commit_wait import problems
 from threefold.protect.reports.leader_beacon import read_leader, sequence
+from threefold.settings.components import Components, active_site_reader, journal_of, primary_of
+from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
+from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
-from threefold.upkeep.upgrade.situation import RunningCluster, StoredCluster
+from threefold.upkeep.upgrade.rules import RunningCluster, Situation, StoredCluster
 from threefold.upkeep.upgrade.steps import KEPT_SETTINGS
+
+_COPY_TIMEOUT_S: Final = 5.0
 
 _APPLICATION: Final = "threefold upgrade"
 _TIMEOUT_S: Final = 10.0
@@ -45,6 +56,51 @@ SELECT (SELECT system_identifier FROM pg_control_system()) AS system,
          WHERE name IN ('config_file', 'ident_file', 'data_directory')) AS files,
        (SELECT json_object_agg(name, current_setting(name)) FROM unnest(%s::text[]) name) AS settings
 """
+
+
+async def situation_of(parts: Components, *, detailed: bool = False) -> Situation:
+    """Observe the primary, the stores and the processes for the decisions of an upgrade.
+
+    ``detailed`` adds the facts that no rule needs, which take some seconds. Raises NotFound if the stores have no log,
+    and Unavailable if too few of them answer.
+    """
+    settings, stores, keyring, clock = parts.settings, parts.stores, parts.keyring, parts.clock
+    active, switches = await asyncio.gather(active_site_reader(parts)(), journal_of(parts).read())
+    primary, error = None, ""
+    try:
+        sync = settings.system.durability == "sync"
+        primary = await running_cluster(active.primary or primary_of(settings), clock, sync=sync)
+    except ThreefoldError as failure:
+        error = failure.message
+    processes, notice, stored, alarmed = await asyncio.gather(
+        parts.registry.processes(watch=detailed),
+        read_notice(stores, keyring),
+        stored_cluster(Vault(stores, keyring, clock), primary),
+        alarmed_agents((site.name for site in settings.sites()), stores, keyring, clock),
+    )
+    folder = next((site.data_dir for site in settings.sites() if site.name == active.site), None)
+    # Both sites may use the same path. A standby's folder shows that this host is not the active site.
+    local = folder is not None and not os.access(folder / "standby.signal", os.F_OK)
+    return Situation(
+        processes,
+        notice,
+        stored,
+        primary,
+        error,
+        switching=switches.newest is not None and not switches.newest.concluded,
+        alarmed_agents=alarmed,
+        folder_system=system_identifier_of(folder) if folder and local else None,
+        has_source=settings.source is not None,
+        copy_ended=detailed and primary is not None and await _copy_ended(settings, active.site),
+    )
+
+
+async def _copy_ended(settings: Settings, site: str) -> bool:
+    if settings.source is None:
+        return False
+    dsn = next((each.dsn for each in settings.sites() if each.name == site), None)
+    state = (await copy_condition(settings, dsn, _COPY_TIMEOUT_S)).facts.state
+    return state is not None and state.recovered and not state.promoted
 
 
 async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) -> RunningCluster:

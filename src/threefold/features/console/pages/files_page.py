@@ -18,7 +18,7 @@ from threefold.features.console.jobs.job_record import ConsoleJob
 from threefold.features.console.restored_files import KEPT_S, remove_restored, restored_file
 from threefold.kernel.errors import Damaged, NotFound, Refused
 from threefold.protect.files.restoring import browse
-from threefold.protect.files.restoring.tree import with_parents
+from threefold.protect.files.restoring.in_place import with_parents
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.files.version import Version, shown

@@ -28,7 +28,7 @@ from threefold.protect.applications.database_pattern import is_pattern, prefix_o
 from threefold.protect.files.restoring.browse import entries
 from threefold.protect.files.restoring.in_place import live_root, version_at, with_folders
 from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.rows.databases import has_tables
+from threefold.protect.files.rows.queries import has_tables
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.rows.references import Fault, Folder, Reference, batches, normalised, read_only
 from threefold.protect.files.sources.folder import followed_folders

@@ -25,15 +25,9 @@ from threefold.host.init.for_database.store_choice import overlap
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import quoted
-from threefold.protect.applications.application_folders import (
-    filestore_in,
-    folders_in_use,
-    has_sign,
-    path_within,
-    places_of,
-)
 from threefold.protect.applications.database_pattern import EVERY_DATABASE, excluded_in_each, prefix_of
 from threefold.protect.applications.known_applications import Application, PresetFiles
+from threefold.protect.applications.uncovered import filestore_in, folders_in_use, has_sign, path_within, places_of
 from threefold.protect.files.rows.references import Reference
 from threefold.settings.sections.files import FileSet
 from threefold.storage.files.version import shown

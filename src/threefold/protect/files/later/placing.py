@@ -24,8 +24,7 @@ from typing import Final
 from threefold.kernel.errors import Unavailable
 from threefold.protect.files.later.record import OPEN_FOLDER, Mark, RecordWriter, State, fingerprint, staged_mark
 from threefold.protect.files.restoring import disk
-from threefold.protect.files.restoring.attributes import AttributeWriter
-from threefold.protect.files.restoring.owners import Owners
+from threefold.protect.files.restoring.attributes import AttributeWriter, Owners
 from threefold.protect.files.restoring.result import Listing, Restored
 from threefold.protect.files.sources.source import LATER_STAGING
 from threefold.storage.files.version import Version

@@ -61,7 +61,7 @@ class Observed:
     """The facts about a set from which its gaps are derived.
 
     ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
-    first write. ``deferred`` and ``awaited_busy`` are the busy files (busy.py).
+    first write. ``deferred`` and ``awaited_busy`` are the busy files (condition.py).
     """
 
     volumes: tuple[Volume, ...] = ()

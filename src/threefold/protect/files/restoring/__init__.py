@@ -1,7 +1,7 @@
 """Brings a set back from the stores.
 
 storage/files/catalogue.py reads the journal, and storage/files/choice.py chooses the version of each path. restore.py
-takes the steps from there: target_paths.py gives each version its path in the target, fetcher.py fetches the chunks,
+takes the steps from there: fetcher.py gives each version its path in the target, fetcher.py fetches the chunks,
 writer.py compares the target and writes to it, and disk.py keeps each write inside the target. small_files.py gives the
 small files of a large set to child processes.
 

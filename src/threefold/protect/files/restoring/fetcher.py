@@ -1,5 +1,7 @@
 """The part of a restore that runs in the event loop: it reads the stores, and passes the chunks to the writers.
 
+`with_target_paths` first gives the chosen versions their paths in the target, and counts them in the result.
+
 The chunks are read in the order of the stores (work_list.py), several ranges at a time. A chunk that cannot be read
 fails only the files that contain it. Threads verify and write the chunks. If there are many small files, child
 processes take those (small_files.py).
@@ -22,19 +24,24 @@ from typing import Final, TypeVar
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.output.progress import Progress
+from threefold.protect.files.restoring.result import Listing, Restored
 from threefold.protect.files.restoring.small_files import RestoreWorkers
-from threefold.protect.files.restoring.target_paths import Placed
 from threefold.protect.files.restoring.work_list import Piece, Read, WorkList
 from threefold.protect.files.restoring.writer import Writer
+from threefold.protect.files.sources.changes import ancestors
 from threefold.protect.files.sources.mounts import mounted_within
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.choice import Chosen, Why
 from threefold.storage.files.chunk_opener import Content
 from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Flag, Kind, Version, is_safe
 
 T = TypeVar("T")
 _VERSIONS_AT_ONCE: Final = 400  # choosing them blocks the event loop
 _PARALLEL_READS: Final = 8
 _MAX_UNANSWERED_READS: Final = _PARALLEL_READS  # in a row; more mean that the stores are down, not one object
+
+Placed = tuple[bytes, Version]  # a path that begins with the target's name, and the version that it gets
 
 
 class Fetcher:
@@ -246,3 +253,84 @@ def _require_writable(target: Path) -> None:
     """Raise OSError if the target's file system is read-only. Otherwise each file would be fetched, and then fail."""
     if os.statvfs(_on_its_disk(target)).f_flag & os.ST_RDONLY:
         raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+
+
+def with_target_paths(chosen: Iterable[Chosen], under: bytes, name: bytes, result: Restored) -> Iterator[Placed]:
+    """Yield each chosen version with its path in the target, and count it in ``result``.
+
+    For example, with ``under`` b"a" and the target's ``name`` b"out", b"a/b/c" gets the path b"out/b/c". Parents that
+    the stores lack are added. A version whose path leads outside is listed as failed.
+    """
+    above: list[Placed] = []  # the folders that lead to the last path, from the outermost
+    for version, why in chosen:
+        path = _target_path(version.path, under, name)
+        if path is None:
+            result.failed.add(version.path, "its name leads outside the folder")
+            continue
+        while above and not path.startswith(above[-1][0] + b"/"):
+            above.pop()
+        lacks_parents = path.count(b"/") > len(above)
+        if lacks_parents and version.kind is not Kind.DELETED:
+            parents = _missing_parents(path, version, above)
+            above += parents
+            yield from parents
+        if version.kind is Kind.FOLDER:
+            above.append((path, version))
+        _count(version, why, result, name)
+        yield path, _with_flag_of_folder(version, above)
+
+
+def _target_path(path: bytes, under: bytes, name: bytes) -> bytes | None:
+    """Convert a path in the set to the path in the target, or return None if it would be outside the target."""
+    if not is_safe(path):
+        return None
+    if path == under:
+        return name
+    prefix = under + b"/" if under else b""
+    if not path.startswith(prefix):
+        return None
+    return name + b"/" + path.removeprefix(prefix)
+
+
+def _missing_parents(path: bytes, version: Version, above: list[Placed]) -> list[Placed]:
+    """Return the folders between those in ``above`` and a path, from the outermost.
+
+    The stores have no version of them. They get that of the nearest folder, or else the owner and time of ``version``.
+    """
+    if above:
+        _, model = above[-1]
+    else:
+        model = version._replace(kind=Kind.FOLDER, mode=0o750, flags=0, attributes=b"")
+    parents = sorted(filter(None, ancestors(path)), key=len)
+    return [(parent, model) for parent in parents[len(above) :]]
+
+
+def _with_flag_of_folder(version: Version, above: list[Placed]) -> Version:
+    """Mark a version of an earlier build as having no extended attributes, if its folder shows that it has none.
+
+    After an upgrade, the agent stores the folders again, and only those files that have attributes.
+    """
+    if version.flags or not above:
+        return version
+    _, folder = above[-1]
+    if folder.flags & Flag.ATTRIBUTES_READ:
+        return version._replace(flags=Flag.ATTRIBUTES_READ)
+    return version
+
+
+def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
+    """Count a chosen version in the result, and list it there if it is an extra file of the moment.
+
+    A set's only file has no path, and is listed as ``name``.
+    """
+    if version.kind is Kind.FOLDER:
+        result.folders += 1
+        return
+    if version.kind is Kind.FILE:
+        result.files += 1
+        result.size += version.size
+        result.newest_us = max(result.newest_us, version.changed_us)
+    elif version.kind is Kind.LINK:
+        result.links += 1
+    if why is not Why.CURRENT:
+        result.extra.setdefault(why, Listing()).add(version.path or name)

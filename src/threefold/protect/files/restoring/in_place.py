@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
 
 from threefold.kernel.errors import BadInput, NotFound
-from threefold.protect.files.restoring.tree import with_parents
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.version import Kind, Version, sort_key
 
 
 def live_root(files: ReferencedSet, *, is_file: bool = False) -> Path:
@@ -61,3 +60,14 @@ def folders_above(catalogue: Catalogue, at: datetime | None, path: bytes) -> lis
     """Return the stored versions of the folders above a path at a time, from the set's root down."""
     found = (version_at(catalogue, catalogue.moment_at(at), each) for each in with_parents([path])[:-1])
     return [Chosen(each, Why.CURRENT) for each in found if each and each.kind is Kind.FOLDER]
+
+
+def with_parents(paths: Iterable[bytes]) -> list[bytes]:
+    """Return the paths together with all folders above them and the root, in tree order."""
+    found = {b""}
+    for path in paths:
+        above = path
+        while above not in found:
+            found.add(above)
+            above = above.rpartition(b"/")[0]
+    return sorted(found, key=sort_key)

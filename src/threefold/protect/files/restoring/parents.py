@@ -11,9 +11,8 @@ import stat
 from collections.abc import Sequence
 from pathlib import Path
 
-from threefold.protect.files.restoring.attributes import AttributeWriter
+from threefold.protect.files.restoring.attributes import Attributes, AttributeWriter, Owners
 from threefold.protect.files.restoring.disk import Folders, opened_parent
-from threefold.protect.files.restoring.owners import Attributes, Owners
 from threefold.protect.files.restoring.result import Restored
 from threefold.protect.files.sources import xattrs
 from threefold.protect.files.sources.folder import Folder, with_names

@@ -24,9 +24,8 @@ from typing import Final
 
 from threefold.kernel.errors import Damaged
 from threefold.protect.files.restoring import disk
-from threefold.protect.files.restoring.attributes import AttributeWriter, has_extended
+from threefold.protect.files.restoring.attributes import Attributes, AttributeWriter, Owners, has_extended
 from threefold.protect.files.restoring.disk import Folders
-from threefold.protect.files.restoring.owners import Attributes, Owners
 from threefold.protect.files.restoring.result import Restored
 from threefold.protect.files.restoring.room import Room
 from threefold.protect.files.restoring.work_list import Piece, Placing, Read, WorkList

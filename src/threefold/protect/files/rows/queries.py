@@ -2,6 +2,10 @@
 
 A query holds a lock for which a migration would wait, and every commit on that table behind it. So the paths go to a
 temporary file before they are looked up, each statement has a time limit, and the query ends when a session waits.
+
+`databases_of` finds the databases in which a set's query runs (protect/applications/database_pattern.py).
+A pattern also matches the databases of other applications. They are told apart by the catalogue, because a failing
+query would write an error to the primary's log at each lookup.
 """
 
 from __future__ import annotations
@@ -19,15 +23,18 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import dict_row
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.network.deadline import shut_down
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.output.words import first_line
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.sql import read_only_session
 from threefold.postgres.text_loader import with_text
+from threefold.protect.applications.database_pattern import includes, is_pattern
 from threefold.protect.applications.known_applications import Application
+from threefold.protect.files.rows.findings import RowSource
 from threefold.protect.files.rows.references import (
     Connection,
     QueryName,
@@ -68,6 +75,18 @@ WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relname = ANY(%(words)s)
   AND (nspname = ANY(%(words)s) OR pg_catalog.pg_table_is_visible(c.oid))
   AND NOT (pg_catalog.has_table_privilege(c.oid, 'SELECT') AND pg_catalog.has_schema_privilege(n.oid, 'USAGE'))
 ORDER BY 1, 2
+"""
+
+_APPLICATION_NAME: Final = "threefold lookup"
+# A limit of -2 marks a database whose DROP was interrupted.
+_DATABASES: Final = """
+SELECT datname FROM pg_database
+WHERE datallowconn AND datconnlimit <> -2 AND has_database_privilege(oid, 'CONNECT') AND NOT datistemplate ORDER BY 1
+"""
+_TABLES: Final = """
+SELECT relname FROM pg_catalog.pg_class
+WHERE relname = ANY(%s) AND relkind IN ('r', 'p', 'v', 'm')
+  AND relnamespace::regnamespace::text NOT IN ('pg_catalog', 'information_schema')
 """
 
 
@@ -175,3 +194,40 @@ async def _grants(connection: Connection, query: str) -> str:
     rights = [f"USAGE ON SCHEMA {identifier(each['nspname'])}" for each in tables if not each["usable"]]
     rights += [f"SELECT ON {identifier(each['nspname'])}.{identifier(each['relname'])}" for each in tables]
     return " ".join(f"GRANT {each} TO {identifier(connection.info.user)};" for each in dict.fromkeys(rights))
+
+
+async def has_tables(connection: Connection, query: str) -> bool:
+    """Decide whether the connection's database has a table that the query reads. Raises psycopg.Error."""
+    cursor = psycopg.AsyncCursor(connection)  # the cursors of an undo's connection take other placeholders
+    await cursor.execute(_TABLES, [_possible_tables(query)])
+    return bool(cursor.rowcount)
+
+
+async def databases_of(dsn: str, rows: RowSource) -> list[str]:
+    """List the primary's databases in which a set's query runs now. Raises ThreefoldError.
+
+    A pattern leaves out the databases that do not admit the role; `threefold status` names those.
+    """
+    if not is_pattern(rows.database):
+        return [rows.database]
+    async with read_only_session(dsn, application_name=_APPLICATION_NAME) as sql:
+        names = [row["datname"] for row in await sql.rows(_DATABASES)]
+    matching = [name for name in names if includes(rows.database, name, rows.without)]
+    return [name for name in matching if await _shows_tables(dsn, name, rows.references)]
+
+
+async def _shows_tables(dsn: str, database: str, query: str) -> bool:
+    """Decide whether a database admits the role, and has a table that the query reads. Raises ThreefoldError."""
+    try:
+        async with read_only_session(dsn, dbname=database, application_name=_APPLICATION_NAME) as sql:
+            return bool(await sql.rows(_TABLES, _possible_tables(query)))
+    except ThreefoldError as error:
+        if isinstance(error, BadInput) or "pg_hba.conf" in error.message:
+            return False
+        raise
+
+
+def _possible_tables(query: str) -> list[str]:
+    """List the words after the query's first FROM, among which are the names of its tables."""
+    words = names_in(query)
+    return words[words.index("from") + 1 :] if "from" in words else words

@@ -1,11 +1,16 @@
-"""The changes that the agent has noticed and not yet read. Pure."""
+"""The changes that the agent has noticed and not yet read. Pure.
+
+`unstored_paths` lists the paths whose current state the stores lack, so that a recovery can name them.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from threefold.protect.files.sources.source import Stat
+from threefold.storage.files.objects import Unstored
+from threefold.storage.files.version import shown
 
 # Commits wait for this much at a time. What is above it goes to the backlog.
 WAIT_FILE_BYTES: Final = 64_000_000
@@ -13,6 +18,13 @@ WAIT_BYTES: Final = 128_000_000
 WAIT_FILES: Final = 5000
 UNREADABLE_MAX: Final = 10_000  # paths that are remembered; the hourly scan finds the others
 _NOTICED_MAX: Final = 50_000  # noticed paths; for more, one scan of the whole set needs less memory
+
+MAX_NAMED: Final = 20  # pending paths, and as many others; the limit is low because each entry has the list
+SPECIAL: Final = "a socket, a pipe or a device"
+WITHHELD: Final = "it has Threefold's own secrets"
+HAS_KEY: Final = "it contains the secret key of store"
+_WAITING: Final = "commits did not wait for it, because it is large or one of many"
+_OPEN: Final = "it was still open; an earlier state may be stored"
 
 
 class Stamp(NamedTuple):
@@ -121,3 +133,25 @@ def ancestors(path: bytes) -> Iterable[bytes]:
 def is_within(path: bytes, trees: Container[bytes]) -> bool:
     """Return whether a path is one of ``trees``, or is below one of them."""
     return path in trees or any(each in trees for each in ancestors(path))
+
+
+def unstored_paths(
+    location: str,
+    *,
+    unreadable: Mapping[bytes, str],
+    waiting: Iterable[bytes],
+    still_open: Iterable[bytes],
+    left_out: Mapping[bytes, str],
+) -> tuple[Unstored, ...]:
+    """List the first paths whose current state the stores lack, each with the reason, for an entry of the journal.
+
+    The ``unreadable`` paths and those ``waiting`` in the backlog count as pending. The two mappings have the reasons.
+    ``location`` is the name that the set's root gets.
+    """
+    pending = [*sorted(unreadable.items()), *((path, _WAITING) for path in sorted(waiting))]
+    others = [*((path, _OPEN) for path in sorted(still_open)), *sorted(left_out.items())]
+    named: dict[bytes, Unstored] = {}
+    for paths in (pending, others):
+        for path, reason in paths[:MAX_NAMED]:
+            named.setdefault(path, Unstored(shown(path) or location, reason, paths is pending))
+    return tuple(named.values())

@@ -1,4 +1,4 @@
-"""Distinguishes deleted files from the files of a volume that is absent, or was replaced by another one.
+"""Distinguishes deleted files from absent ones: those of a missing or replaced volume, and those still to come.
 
 The journal has the identity of the set's root, of each mount point in it and of each followed link. If one of them has
 changed and stored files are missing below it, that place is *held*: its missing files stay in the stores as current
@@ -10,32 +10,56 @@ same volume, which a deployment may have put there, and where a new identity is 
 fail-over, and in a set whose journal has no identities yet. Where a file system has no usable identity, all have to be
 missing.
 
-The files that an unfinished restore has yet to bring are neither deleted nor a reason for a hold (later_awaited.py).
+The files that an unfinished restore has yet to bring are neither deleted nor a reason for a hold (absence.py).
+
+**Awaited files** are those that a restore has yet to bring into the set (later/record.py).
+Such a file is *awaited*: it is missing, but not deleted, and so stays the current version in the stores. A second
+recovery gives it, and prune keeps it. A path stops being awaited when the restore has placed it, or when the agent has
+stored a version that the application wrote there. From then on, a missing file is a deleted one.
+
+A placed file that is still as the restore left it has its content in the stores already. The agent reads it only after
+the restore has ended, so that commits wait only for the application's own changes.
+
+**An identity** recognises a folder or a file across restarts of the machine (statfs(2), statx(2)).
+The number of a device can change with each start. An inode number alone is not enough either: the roots of all file
+systems of one type have the same, and a new folder can get that of a deleted one. So an identity has the inode number
+and the time of the creation. Where that time lacks nanoseconds, it also has the id of the file system, which can change
+with the device.
 """
 
 from __future__ import annotations
 
+import ctypes
 import os
+import struct
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from threefold.protect.files.later.record import Mark, Marks, fingerprint, read_marks, read_state, restore_left
 from threefold.protect.files.reporting.gaps import Missing
 from threefold.protect.files.sources.changes import is_within
 from threefold.protect.files.sources.folder import Folder
-from threefold.protect.files.sources.identity import identify, is_weak
 from threefold.protect.files.sources.mounts import MountWatch, mount_with, own_mounts
 from threefold.protect.files.sources.source import Stat
-from threefold.protect.files.storing.later_awaited import AwaitedFiles
 from threefold.protect.files.storing.stored import StoredFiles
+from threefold.protect.reports.files_beacon import RestoreLeft
 from threefold.storage.files.choice import NO_LIMIT
 from threefold.storage.files.objects import Volume
 from threefold.storage.files.version import Kind
 
 Walk = Callable[[bytes], Iterator[tuple[bytes, Stat | OSError]]]
 _SAMPLE: Final = 1000  # of the stored files, to find out whether most are missing
+
+# linux/fcntl.h and linux/stat.h
+_AT_FDCWD: Final = -100
+_AT_SYMLINK_NOFOLLOW: Final = 0x100
+_STATX_BTIME: Final = 0x800
+_STATX_BYTES: Final = 256
+_MASK_AND_BTIME: Final = struct.Struct("=I76xqI")
+_STATX: Final = getattr(ctypes.CDLL(None), "statx", None)
 
 
 class Absence:
@@ -218,3 +242,96 @@ class Absence:
     def _stat(self, path: bytes) -> Stat | OSError | None:
         """Return the status of one path in the folder, the error that hides it, or None if it does not exist."""
         return next((found for _, found in self._folder.walk(path, deep=False)), None)
+
+
+class AwaitedFiles:
+    """What one run of the agent knows of an unfinished restore in its set. ``line`` is the line of that run.
+
+    The methods block, and may run in several threads. ``left`` is the state of the restore at the last look, or None
+    without a restore.
+    """
+
+    def __init__(self, folder: Folder, stored: StoredFiles, line: int) -> None:
+        self.left: RestoreLeft | None = None
+        self._folder, self._stored, self._line = folder, stored, line
+        self._marks: Marks | None = None  # of the restore that the last review has found
+        self._last_run = 0  # the set's last run before the recovery
+        self._has_seen_restore = False
+        self._lock = threading.Lock()
+
+    def close(self) -> None:
+        """Close the marks of the restore's record, if they are open."""
+        with self._lock:
+            if self._marks is not None:
+                self._marks.close()
+            self._marks = None
+
+    def review(self) -> None:
+        """Find out whether a restore is unfinished. The answer holds until the next scan of the whole set."""
+        state, self.left = read_state(self._folder.root), restore_left(self._folder.root)
+        with self._lock:
+            if self._marks is not None:
+                self._marks.close()
+            self._marks, self._last_run = (read_marks(self._folder.root), state.run) if state else (None, 0)
+            self._has_seen_restore |= state is not None
+
+    def needs_review(self) -> bool:
+        """Update ``left``, and return whether a restore has begun or ended since the last review."""
+        self.left = restore_left(self._folder.root)
+        return (self.left is None) != (self._marks is None)
+
+    def keeps(self, path: bytes) -> bool:
+        """Decide whether a path that was found absent must not count as deleted, because a restore is bringing it."""
+        if not self._has_seen_restore or self._folder.excluded(path):
+            return False
+        # The restore marks a path after it has placed it, so the path may have arrived since it was found absent.
+        return self._is_awaited(path) or any(self._folder.walk(path, deep=False))
+
+    def is_as_restored(self, path: bytes, found: Stat) -> bool:
+        """Decide whether a file needs no reading, as it is unchanged since the restore placed its stored version."""
+        if self._marks is None or found.kind is Kind.FOLDER:
+            return False
+        version = self._stored.current(path)
+        if version is None or not self._stored.is_trusted(version):
+            return False
+        mark = fingerprint(version, found.inode, found.ctime_ns, found.mtime_ns)
+        with self._lock:
+            return self._marks is not None and mark in self._marks
+
+    def _is_awaited(self, path: bytes) -> bool:
+        """Decide whether the restore has yet to place a stored path.
+
+        A path whose current version was stored since the recovery belongs to the application, and is not awaited.
+        """
+        version = self._stored.current(path)
+        with self._lock:
+            if self._marks is None or version is None or (version.line == self._line and version.run > self._last_run):
+                return False
+            return Mark.PLACED.of(path) not in self._marks
+
+
+def identify(path: bytes) -> str:
+    """Return a text that identifies the folder or file at a path, and stays the same after a restart of the machine.
+
+    Returns "" if nothing is there, or if that is unknown. Blocks.
+    """
+    try:
+        created_ns = _created_ns(path)
+        file_system = 0 if created_ns % 10**9 else os.statvfs(path).f_fsid
+        return f"{file_system:x}:{os.lstat(path).st_ino:x}:{created_ns:x}"
+    except OSError:
+        return ""
+
+
+def is_weak(identity: str) -> bool:
+    """Return whether another volume can have the same identity, as on a FUSE or a network file system. Pure."""
+    return identity.startswith("0:") and identity.endswith(":0")
+
+
+def _created_ns(path: bytes) -> int:
+    """Return when the entry at a path was created, or 0 where the file system or the C library does not give that."""
+    answer = ctypes.create_string_buffer(_STATX_BYTES)
+    if _STATX is None or _STATX(_AT_FDCWD, path, _AT_SYMLINK_NOFOLLOW, _STATX_BTIME, answer):
+        return 0
+    mask, seconds, nanoseconds = _MASK_AND_BTIME.unpack_from(answer)
+    return int(seconds * 10**9 + nanoseconds) if mask & _STATX_BTIME else 0

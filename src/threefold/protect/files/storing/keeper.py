@@ -9,8 +9,8 @@ closed, and its row's commit ends at 900. When the WAL up to 900 has arrived, th
 earlier, so 900 is confirmed only after the file's entry. storage/files/choice.py has the whole argument. What happened
 before the run has no event, so nothing is confirmed before the first scan of the whole set.
 
-Two other tasks read and upload files without making confirmations wait. One stores the backlog (backlog.py), and one
-the *deferred* files, which stay open or are busy (busy.py).
+Two other tasks read and upload files without making confirmations wait. One stores the backlog (intake.py), and one
+the *deferred* files, which stay open or are busy (condition.py).
 """
 
 from __future__ import annotations
@@ -29,10 +29,9 @@ from threefold.protect.files.sources.changes import WAIT_FILES, Change, Noticed,
 from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.sources.holes import FileNamer
 from threefold.protect.files.storing.absence import Absence
-from threefold.protect.files.storing.backlog import Backlog
 from threefold.protect.files.storing.batch import Batch, Reading
 from threefold.protect.files.storing.healer import Healer
-from threefold.protect.files.storing.intake import Intake
+from threefold.protect.files.storing.intake import Backlog, Intake
 from threefold.protect.files.storing.recorder import Lane, Progress, Recorder, begin_recording
 from threefold.protect.files.storing.reporter import Reporter
 from threefold.protect.files.storing.reviews import look_for_containers, may_store_attributes, review_regularly

@@ -3,6 +3,10 @@
 Up to three batches are read at the same time, one for each `Lane`, and any of them can be sent first. An older read
 must not replace a newer version, nor name a chunk that prune may delete. So each entry tells the open batches what it
 has changed, and `Recorder.append` drops the reads that were overtaken, which are then repeated.
+
+A new branch does not inherit from the lines that a clone has written (`foreign_lines`).
+A clone has the timeline and the recoveries of its original. If it leads a part of the log, and the original then leads
+the next one, only the folder shows which earlier line is the original's: it has files exactly as that line stored them.
 """
 
 from __future__ import annotations
@@ -22,9 +26,9 @@ from threefold.protect.files.reporting.condition import Condition
 from threefold.protect.files.reporting.gaps import GapBook
 from threefold.protect.files.restoring.parents import read_parents
 from threefold.protect.files.sources.changes import Change
-from threefold.protect.files.storing.batch import Batch, Read, Reading
-from threefold.protect.files.storing.dating import time_of_change
-from threefold.protect.files.storing.foreign_lines import foreign_lines
+from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.source import Source, Stat
+from threefold.protect.files.storing.batch import Batch, Read, Reading, time_of_change
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import Primary, ProtectedSet
 from threefold.storage.files import object_keys
@@ -34,8 +38,8 @@ from threefold.storage.files.compaction import compact
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
 from threefold.storage.files.objects import NEVER_SCANNED, Completeness, Entry, Unstored
 from threefold.storage.files.packing import Packer
-from threefold.storage.files.version import Version, encode
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.files.version import Kind, Version, decode, encode
+from threefold.storage.quorum.parts import line_of, timeline_of
 from threefold.storage.vault.uploads import Uploads
 
 # A manifest has all versions, so a larger set writes one less often. The upper limit bounds what a recovery reads.
@@ -388,3 +392,26 @@ def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, ru
         source=protected.location,
         parents=parents,
     )
+
+
+def foreign_lines(catalogue: Catalogue, source: Source, timeline: int) -> set[int]:
+    """Return the lines of this timeline after the last one that has stored a file of this very folder. Blocks.
+
+    A file is recognised by its inode and its ctime. If the folder has no such file, no line counts as foreign.
+    """
+    lines = {line for line in catalogue.summary.branches if timeline_of(line) == timeline}
+    if len(lines) < 2 or not isinstance(source, Folder):
+        return set()
+    later = lines
+    for _, records in catalogue.table.walk():
+        files = [each for each in map(decode, records) if each.kind is Kind.FILE]
+        if all(each.line not in later for each in files):
+            continue
+        found = next((stat for _, stat in source.walk(files[0].path, deep=False)), None)
+        identity = (found.inode, found.ctime_ns) if isinstance(found, Stat) else None
+        own = next((each.line for each in files if (each.inode, each.ctime_ns) == identity), 0)
+        if own in later:
+            later = {line for line in later if line > own}
+        if not later:
+            break
+    return set() if later == lines else later

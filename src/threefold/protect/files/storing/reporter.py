@@ -13,11 +13,10 @@ from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.files.reporting.condition import Condition
 from threefold.protect.files.reporting.gaps import Observed
-from threefold.protect.files.sources.changes import Change
+from threefold.protect.files.sources.changes import MAX_NAMED, Change, unstored_paths
 from threefold.protect.files.sources.folder import Folder
-from threefold.protect.files.sources.unstored import MAX_NAMED, unstored_paths
 from threefold.protect.files.storing.absence import Absence
-from threefold.protect.files.storing.backlog import Backlog
+from threefold.protect.files.storing.intake import Backlog
 from threefold.protect.files.storing.recorder import Recorder
 from threefold.protect.files.watching.observer import Observer, Primary, ProtectedSet
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus

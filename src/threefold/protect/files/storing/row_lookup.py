@@ -19,9 +19,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.protect.applications.database_pattern import in_set, prefix_of
 from threefold.protect.files.rows import findings as row_findings
-from threefold.protect.files.rows.databases import databases_of
 from threefold.protect.files.rows.findings import RowSource
-from threefold.protect.files.rows.queries import on_primary, read_paths
+from threefold.protect.files.rows.queries import databases_of, on_primary, read_paths
 from threefold.protect.files.rows.references import Connection
 from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.storing.stored import StoredFiles

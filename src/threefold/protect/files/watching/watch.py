@@ -25,8 +25,7 @@ from inotify_simple import INotify, flags
 from threefold.kernel.errors import ThreefoldError
 from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.sources.mounts import MountWatch
-from threefold.protect.files.watching.file_watches import FileWatches
-from threefold.protect.files.watching.folder_watches import FolderWatches
+from threefold.protect.files.watching.folder_watches import FileWatches, FolderWatches
 from threefold.protect.files.watching.marks import Marks
 from threefold.protect.files.watching.watch_limit import WatchLimit, watch_limit
 

@@ -1,33 +1,44 @@
-"""Builds the files agent, and each set's access to the stores."""
+"""Builds the files agent from the settings: each set's source and access to the stores, and the primary to follow."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import socket
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from threefold.features.cost.price_table import terms_of
+from threefold.features.failover.switching.files_site_rule import why_idle
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.disk.variables_file import refresh_variables
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.files.restoring.hold import check_hold, hold_file
+from threefold.protect.files.sources.bucket import Bucket
 from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.storing.agent import Agent, Where
 from threefold.protect.files.watching.observer import ProtectedSet
-from threefold.protect.files.wiring.files_bucket import open_bucket
-from threefold.protect.files.wiring.files_primary import primary_finder
 from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys, all_excluded, withheld
-from threefold.settings.components import Components, check_membership, site_of
+from threefold.protect.guard.guard_wiring import dsn_outside_switch
+from threefold.settings.components import Components, check_membership, conninfo_of, journal_of, site_of, store_configs
 from threefold.settings.file_paths import path_at
+from threefold.settings.no_credentials import key_variables
 from threefold.settings.sections.files import FileSet
-from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.files.set_stores import SetStores
+from threefold.storage.stores.address import StoreConfig, shares_objects
 from threefold.storage.terms import is_frugal, may_lag
+
+_RETRIES: Final = 3
+
+_IDLE_PAUSE_S: Final = 5.0  # each read of the journal costs requests
 
 
 def set_stores(parts: Components, name: str, note: Callable[[str], None] = lambda _: None) -> SetStores:
@@ -110,3 +121,68 @@ def _protected(parts: Components, each: FileSet, roots: Mapping[str, Path], *, s
         root, exclude, withheld=secret, store_keys=keys, owners=each.owners, follow=each.follow, others=others
     )
     return ProtectedSet(stores, folder, str(root), each.wait, scan_s, store_all, parts.registry.gate, accept)
+
+
+def open_bucket(settings: Settings, files: FileSet) -> Bucket:
+    """Does not connect. Raises BadInput."""
+    config = _read_config(settings, files)
+    try:
+        bucket = Bucket(config, files.exclude, partial(_read_config, settings, files))
+    except BadInput as error:
+        raise BadInput(f"invalid bucket in [[files]]: {error.message}", hint=error.hint) from None
+    for store in store_configs(settings):
+        if shares_objects(config, store):
+            raise BadInput(
+                f"the set {files.name} overlaps store {store.name}, so the agent would store its own copies",
+                hint="name only the application's prefix in `path`, or give the store another bucket",
+            )
+    return bucket
+
+
+def _read_config(settings: Settings, files: FileSet) -> StoreConfig:
+    """Read the bucket's present key, and return its configuration. Raises BadInput, Refused."""
+    with suppress(ThreefoldError):  # the variables keep their values
+        refresh_variables(key_variables(files.path, files.access_key_id, files.secret_access_key))
+    return StoreConfig(
+        name=files.name,
+        url=files.path,
+        endpoint=files.endpoint,
+        access_key_id=settings.secret(files.access_key_id) if files.access_key_id else None,
+        secret_access_key=settings.secret(files.secret_access_key) if files.secret_access_key else None,
+        region=files.region,
+        ca_file=settings.path(files.ca_file) if files.ca_file else None,
+        allow_http=files.allow_http,
+        retries=_RETRIES,
+    )
+
+
+def primary_finder(parts: Components, sets: Sequence[FileSet], site: Site, *, named: bool) -> Where:
+    """Build the function that gives a files agent the active primary's dsn, or None while it has to be idle.
+
+    ``site`` is the site whose files the agent has. ``named`` says that it was given with --site.
+    """
+    settings, journal, logged = parts.settings, journal_of(parts), ""
+    dsns = {each.name: each.dsn for each in settings.sites()}
+    names, stays = [each.name for each in sets], any(each.on_failover == "stay" for each in sets)
+    host = None if named else socket.gethostname()
+
+    async def where() -> str | None:
+        nonlocal logged
+        switches = await journal.read()
+        active = switches.active(journal.primary_site)
+        own_dsn = dsn_outside_switch(settings, active.made_active, active.site)
+        why = ""
+        if not (stays or own_dsn):  # at its own primary, the agent stores nothing unless that is production
+            why = why_idle(switches, first_site=journal.primary_site, site=site.name, sets=names, host=host)
+        if why and why != logged:
+            log_event(why)
+        logged = why
+        if why:
+            await parts.clock.sleep(0 if active.under_way else _IDLE_PAUSE_S)
+            return None
+        await parts.registry.require_files()
+        # A site knows its own address best; other sites use the one that its switch has recorded.
+        dsn = site.dsn if active.site == site.name else active.dsn
+        return conninfo_of(settings, own_dsn or dsn or dsns[active.site])
+
+    return where

@@ -44,7 +44,7 @@ def other_databases(own: FileSet, settings: Settings) -> tuple[str, ...]:
 
 async def references_by_database(settings: Settings, dsn: str) -> dict[str, list[str]]:
     """List the queries of each database that a set names. The primary at ``dsn`` says which ones a pattern names."""
-    from threefold.protect.files.rows.databases import databases_of  # noqa: PLC0415 - `status` does not need it
+    from threefold.protect.files.rows.queries import databases_of  # noqa: PLC0415 - `status` does not need it
 
     found: dict[str, list[str]] = {}
     for rows in filter(None, (row_source(each, settings) for each in settings.files)):
