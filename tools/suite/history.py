@@ -37,7 +37,12 @@ _FURTHER = {
         "tools/package/",
     ),
     "tests/system/differential": ("src/threefold/recover/", "src/threefold/features/standby/"),
-    "tests/system/life": ("src/threefold/protect/production/", "src/threefold/cli/recover/", "src/threefold/cli/up/"),
+    "tests/system/life": (
+        "src/threefold/protect/production/",
+        "src/threefold/cli/recover/",
+        "src/threefold/cli/up/",
+        "src/threefold/host/up/",
+    ),
     "tests/system/patroni": ("src/threefold/features/patroni/", "tests/support/patroni/"),
     "tests/system/scenarios": ("src/threefold/features/failover/", "tests/support/sites/"),
     "tests/system/simulation": ("src/threefold/protect/guard/", "src/threefold/storage/quorum/"),

@@ -61,12 +61,12 @@ def test_the_command_installs_the_services_that_the_last_release_has_removed(set
 
     def names_service(units, *, released):
         monkeypatch.setattr(leave, "_release", lambda *_: ({"released": released}, None))
-        monkeypatch.setattr(leave, "_remove_services", lambda *_: units)
+        monkeypatch.setattr(leave, "remove_services", lambda *_: units)
         leave.leave(DownOptions(folder=settings.folder, release=True), list)
         return {"--admin postgres --service" in each for each in (capsys.readouterr().out, shown(settings)[1])}
 
     monkeypatch.setattr(leave, "withdraw_open_fork", AsyncMock())
-    monkeypatch.setattr(leave, "_primary", lambda *_: Released(f"host={settings.folder}"))
+    monkeypatch.setattr(leave, "primary_to_release", AsyncMock(return_value=Released(f"host={settings.folder}")))
     assert names_service(["threefold-protect@crm.service"], released=True) == {True}
     assert names_service([], released=False) == {True}
     assert names_service([], released=True) == {False}

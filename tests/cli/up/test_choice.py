@@ -6,7 +6,8 @@ import pytest
 
 from tests.support.sites.protect_process import Site, site
 from threefold.cli.shared.output import Output
-from threefold.cli.up.production import ProductionCheck
+from threefold.cli.up.foreground import UpTerminal
+from threefold.host.up.production_check import ProductionCheck
 from threefold.settings.components import primary_of
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
@@ -20,7 +21,9 @@ async def _choices(here: Site) -> list[tuple]:
 
 async def _choose_and_abort(here: Site, *, stores_answer: bool) -> None:
     home = Home(here.home, load(here.config))
-    async with ProductionCheck(home, primary_of(home.settings).dsn, Output(), take_over=True, stays=False) as check:
+    async with ProductionCheck(
+        home, primary_of(home.settings).dsn, UpTerminal(Output()), take_over=True, stays=False
+    ) as check:
         await check.look()
         assert len(await _choices(here)) == 1
         for store in () if stores_answer else here.stores.values():

@@ -10,9 +10,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tests.support.plain_output import unwrapped
-from threefold.cli.shared import existing_database
-from threefold.cli.up.existing import ExistingPrimarySteps
-from threefold.cli.up.options import UpOptions
+from threefold.cli.shared.output import Output
+from threefold.cli.up.foreground import UpTerminal
+from threefold.host.up import existing_steps
+from threefold.host.up.existing_steps import ExistingPrimarySteps
+from threefold.host.up.flow import UpRequest
 from threefold.kernel import local_files
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 
@@ -42,11 +44,11 @@ async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
     }
     answers = {"check": {"findings": [lost]}, "status": {"log": None, "trouble": "too few answer"}, "list": listed}
 
-    monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
+    monkeypatch.setattr(existing_steps, "configured_primary", lambda _: AsyncMock())
     home: Any = SimpleNamespace(settings=SimpleNamespace(system=SimpleNamespace(max_wait=None), model_fields_set=set()))
     has_log = isinstance(listed, dict) and listed["log"]
     with nullcontext() if has_log else pytest.raises(Refused, match="failed checks: store S2"):
-        await ExistingPrimarySteps(home, UpOptions(), None)._check(_stack(answers), refuse=True)
+        await ExistingPrimarySteps(home, UpRequest(), UpTerminal(Output()), None)._check(_stack(answers), refuse=True)
 
 
 def _listed(*timelines: int) -> dict[str, Any]:
@@ -68,18 +70,22 @@ async def test_the_first_snapshot_is_not_skipped_because_the_status_runs_out_of_
     monkeypatch: pytest.MonkeyPatch, tmp_path, listed: Any, outcome: str | None, leader: Any
 ) -> None:
     late = {"leader": leader, "log": None, "snapshots": [], "trouble": "too few stores answer"}
-    monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock())
+    monkeypatch.setattr(existing_steps, "configured_primary", lambda _: AsyncMock())
     stack, schedule = _stack({"status": late, "list": listed, "snapshot": {}}), Mock()
-    await ExistingPrimarySteps(Mock(folder=tmp_path), UpOptions(), None).take_first_snapshot(stack, schedule)
+    await ExistingPrimarySteps(Mock(folder=tmp_path), UpRequest(), UpTerminal(Output()), None).take_first_snapshot(
+        stack, schedule
+    )
     assert [name for name, *_ in schedule.method_calls] == [outcome] * bool(outcome)
     assert ("snapshot" in stack.verbs) == (outcome == "done")
 
 
 async def test_a_refused_renewal_of_the_password_is_explained(monkeypatch, tmp_path, capsys) -> None:
     (tmp_path / local_files.RECOVERED).touch()
-    monkeypatch.setattr(existing_database, "configured_primary", lambda _: AsyncMock(role="threefold"))
+    monkeypatch.setattr(existing_steps, "configured_primary", lambda _: AsyncMock(role="threefold"))
     home: Any = SimpleNamespace(settings=Mock(folder=tmp_path))
-    steps = ExistingPrimarySteps(home, UpOptions(), AsyncMock(renew_password=AsyncMock(return_value=False)))
+    steps = ExistingPrimarySteps(
+        home, UpRequest(), UpTerminal(Output()), AsyncMock(renew_password=AsyncMock(return_value=False))
+    )
     monkeypatch.setattr(steps, "_allow_lookups", AsyncMock())
     await steps._prepare(Mock(error=Refused("password authentication failed")))
     assert "the role threefold is not renewed: it is a superuser" in unwrapped(capsys.readouterr().err)

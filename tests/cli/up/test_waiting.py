@@ -9,7 +9,8 @@ from tests.support.postgres.cluster import cluster
 from tests.support.sites.protect_process import site
 from tests.support.waiting import Polls
 from threefold.cli.shared.output import Output
-from threefold.cli.up.production import ProductionCheck
+from threefold.cli.up.foreground import UpTerminal
+from threefold.host.up.production_check import ProductionCheck
 from threefold.kernel.errors import Refused
 from threefold.settings.components import primary_of
 from threefold.settings.home import Home
@@ -25,7 +26,7 @@ async def test_a_changed_dsn_leads_to_a_restart(monkeypatch, capsys) -> None:
         await here.protect()
         here.config.write_text(here.config.read_text().replace('dsn = "', 'dsn = "connect_timeout=7 '))
         home = Home(here.home, load(here.config))
-        check = ProductionCheck(home, primary_of(home.settings).dsn, Output(), take_over=False, stays=False)
+        check = ProductionCheck(home, primary_of(home.settings).dsn, UpTerminal(Output()), take_over=False, stays=False)
 
         async def until_advised() -> None:
             check.note_wait("still waiting")
@@ -43,11 +44,11 @@ async def test_another_database_system_is_named_and_cannot_take_over(monkeypatch
             monkeypatch.setenv(name, value)
         await here.protect()
         home, dsn = Home(here.home, load(here.config)), other.dsn()
-        check = ProductionCheck(home, dsn, Output(), take_over=False, stays=False)
+        check = ProductionCheck(home, dsn, UpTerminal(Output()), take_over=False, stays=False)
         check.note_wait("still waiting")
         await check.look()
         assert "another database than the protected one" in unwrapped(capsys.readouterr().err)
 
         with pytest.raises(Refused, match="cannot take over: the primary is another database"):
-            await ProductionCheck(home, dsn, Output(), take_over=True, stays=False).look()
+            await ProductionCheck(home, dsn, UpTerminal(Output()), take_over=True, stays=False).look()
         assert await other.sql("SELECT FROM pg_replication_slots WHERE slot_name ~ '_chosen_'") == []

@@ -7,7 +7,6 @@ from tests.support import ROOT
 # These files start other programs, which cannot be forked.
 OTHER_PROGRAMS = {
     "threefold/cli/alerts/change.py",
-    "threefold/cli/down/leave.py",
     "threefold/cli/service/package.py",
     "threefold/recover/machine/offer.py",
     "threefold/recover/replay/selected_databases.py",
@@ -28,6 +27,7 @@ OTHER_PROGRAMS = {
     "threefold/host/systemd/database_cluster.py",
     "threefold/host/systemd/sudo.py",
     "threefold/host/systemd/systemctl.py",
+    "threefold/host/up/leaving.py",
     "threefold_crm/demo/telephone.py",
 }
 

@@ -10,12 +10,12 @@ from typing import Final
 
 from rich.markup import escape
 
+from threefold.health.checks.subjects import OF_A_SWITCH
 from threefold.health.rules.cause_words import plain
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Severity, gravest_first
 from threefold.protect.applications.acceptance import quoted
 
-OF_A_SWITCH: Final = ("recovery site", "recovery address")  # subjects that matter only with [recovery]
 RUN_AGAIN: Final = ", then run `threefold check` again"
 _MARKS: Final = {
     Severity.OK: "[green]✓[/]",

@@ -6,35 +6,28 @@ last, because running processes use them.
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Callable
-from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from rich.markup import escape
 
 from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import note_services
 from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.init.known_systems import note_released
-from threefold.host.init.primary_steps import released_names
-from threefold.host.systemd.sudo import as_root
-from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.installation import systems_folder
+from threefold.host.systemd.unit_folder import units_of
+from threefold.host.up.leaving import primary_to_release, release_wait, released_by_manager, remove_services
+from threefold.host.up.restarts import RestartCallbacks
+from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import plural
 from threefold.protect.guard.guard_process import stop_guard
 from threefold.protect.guard.guard_wiring import is_known_not_production
 from threefold.protect.leader.production_choice import withdraw_open_fork
-from threefold.protect.production.judgement import read_postmaster
 from threefold.settings.components import primary_of
 from threefold.settings.home import Home, superuser_of
-
-_ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
 
 
 def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
@@ -46,10 +39,10 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     if home.owns_primary and (given.drop_slot or given.drop_role or not units_of(home.folder)):
         hint = "omit --drop-slot and --drop-role" if units_of(home.folder) else "omit --release"
         raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint=hint)
-    primary = None if home.owns_primary else _primary(home, given)
+    primary = None if home.owns_primary else execute(primary_to_release(home), output)
     facts, administrator = _release(home, primary, given) if primary else ({}, None)
     lines = ["The wait is taken back."] if facts.get("released") else []
-    removed = _remove_services(home, output)
+    removed = remove_services(home, RestartCallbacks(output.warn, output.note))
     stopped = stop_servers() + ["guard"] * stop_guard(home.settings)
     lines += [f"Removed {plural(len(removed), 'unit')} of systemd."] if removed else []
     assurance = "" if is_known_not_production(home.settings) else " No confirmed change is lost."
@@ -66,70 +59,13 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     output.result(facts, *lines)
 
 
-def _primary(home: Home, given: DownOptions) -> ExistingPrimary:
-    """Return the server to release. After a fail-over, that is another one than that of [system] dsn.
-
-    Raises Refused if both take writes: on a clone, the active site's address can lead to the real production.
-    """
-    _, active = execute(database.active_primary(home, _ACTIVE_SITE_TIMEOUT_S), given.output)
-    configured = database.configured_primary(home)
-    if active and active.dsn != configured.dsn and execute(_are_two_primaries(configured, active), given.output):
-        raise Refused(
-            "two servers take writes, that of [system] dsn and that of the active site; nothing was changed",
-            hint="to end the protection of the active site, first stop the other PostgreSQL. To detach a clone, stop "
-            "Threefold on it, and run there: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
-        )
-    return active or configured
-
-
-async def _are_two_primaries(configured: ExistingPrimary, active: ExistingPrimary) -> bool:
-    """Decide whether these addresses are known to lead to different servers, of which the first is no standby."""
-    with suppress(ThreefoldError):
-        await configured.commits()  # fails for a standby
-        one, other = await read_postmaster(configured.dsn), await read_postmaster(active.dsn)
-        return one is not None and other is not None and one.started != other.started
-    return False
-
-
 def _release(home: Home, primary: ExistingPrimary, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:
     """Take the wait back. Returns the JSON fields, and the administrator if one was needed."""
-    if (names := execute(database.released_by_manager(primary), given.output)) is not None:
+    if (names := execute(released_by_manager(primary), given.output)) is not None:
         return {"released": False, "synchronous_standby_names": names}, None
     administrator = database.administrator(given.admin or superuser_of(home.folder), home, given.output)
-    before, after = execute(administrator.release(primary), given.output)
-    if execute(_still_waits(primary), given.output):
-        raise Refused(
-            "commits still wait for Threefold, so nothing was stopped",
-            hint="--admin must name a superuser of the server that Threefold protects",
-        )
+    before, after = execute(release_wait(primary, administrator), given.output)
     return {"released": before != after, "synchronous_standby_names": after}, administrator
-
-
-async def _still_waits(primary: ExistingPrimary) -> bool:
-    """Ask with Threefold's own role. False if it cannot log in: the administrator's session then decides."""
-    with suppress(ThreefoldError):
-        return released_names((await primary.commits()).names) is not None
-    return False
-
-
-def _remove_services(home: Home, output: Output) -> list[str]:
-    """Remove the system's units, and return their names. Raises ThreefoldError."""
-    name, installed = home.settings.system.name, installed_units(SYSTEM_UNITS)
-    if installed and (file := systems_folder() / f"{name}.toml").resolve() == home.config:
-        for shared in (unit for unit in installed if unit.system is None):
-            output.warn(f"{shared.name} serves {name} until you remove {file} and reload that unit")
-    if not units_of(home.folder):
-        return []
-    output.note("removing the services")
-    try:
-        command = as_root(["service", "uninstall", name])
-    except BadInput as error:
-        raise BadInput(f"commits no longer wait, but {error.message}", hint=error.hint) from None
-    done = subprocess.run(command, capture_output=True, text=True, check=False)  # its warnings are about the wait
-    if done.returncode:
-        problem = " ".join(done.stderr.split()).removeprefix("error: ")
-        raise ThreefoldError(f"cannot remove the services: {problem}", hint="correct that, and run this command again")
-    return [unit.name for unit in installed if unit.system == name]
 
 
 def _clean_primary(

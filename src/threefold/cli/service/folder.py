@@ -11,23 +11,22 @@ from pathlib import Path
 from threefold.cli.service.install import install_services
 from threefold.cli.service.options import InstallOptions
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.existing_database import configured_primary
 from threefold.cli.shared.find_settings import system_files
 from threefold.cli.shared.invocation import use_settings
+from threefold.host.init.existing_primary import configured_primary
 from threefold.host.init.known_systems import note_in_use
 from threefold.host.systemd.folder_services import user_for
+from threefold.host.systemd.install import obsolete_units, refuse_name_of_another
 from threefold.host.systemd.roles import Role
 from threefold.host.systemd.shell_variables import keep_variables, key_warnings, missing_variables
 from threefold.host.systemd.sudo import become_root
 from threefold.host.systemd.system_services import system_services
 from threefold.host.systemd.system_settings import SystemSettings, read_folder
-from threefold.host.systemd.take_over import up_runs
+from threefold.host.systemd.take_over import up_to_replace
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.host.up.file_agents import NONE, agent_names, local_agents
-from threefold.host.up.shutdown import servers
+from threefold.host.up.file_agents import agent_names, local_agents
 from threefold.kernel import local_files
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.settings.deployment_reader import ownership_of
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.settings.home import Home, admin_option
 from threefold.settings.sections import IF_LOST
 from threefold.settings.sections.sections import Settings
@@ -65,14 +64,14 @@ def install_folder(folder: Path, roles: Sequence[Role], given: InstallOptions) -
     assert isinstance(system.settings, Settings)  # noqa: S101 - `read_folder` reads no other kind
     home = Home(folder, system.settings)
     refuse_name_of_another(system, given.unit_dir or SYSTEM_UNITS)
-    of_up, agent = up_to_replace(system, roles, given)
+    of_up, agent = up_to_replace(system, roles, given.agent)
     services = system_services(system, roles, given.site, agent)
     here = local_agents(home.settings, [agent] if agent else [])
     for name in (each for each in agent_names(home.settings) if each not in here and not roles):
         given.output.warn(f"the files agent {name} gets no service here. If its files are on this host: --agent {name}")
     for warning in key_warnings(system):
         given.output.warn(warning)
-    obsolete = _obsolete_units(home, given.unit_dir or SYSTEM_UNITS)
+    obsolete = obsolete_units(home, given.unit_dir or SYSTEM_UNITS)
     check = _next_command(home, given)
     if not (given.dry_run or given.unit_dir):
         note_in_use(home.config)  # the services cannot write to a home folder
@@ -90,58 +89,6 @@ def _with_shell_variables(folder: Path, given: InstallOptions) -> SystemSettings
         verb = "would keep" if given.dry_run else "kept"
         given.output.note(f"{verb} for the services, in {system.environment_file}: {', '.join(sorted(missing))}")
     return system
-
-
-def _obsolete_units(home: Home, unit_dir: Path) -> list[str]:
-    """Find the units that cannot start, because the last local store or set of files has left the settings."""
-    gone = [role for role, need in ((Role.STORES, home.local_stores), (Role.FILES, home.settings.files)) if not need]
-    return [
-        unit.name
-        for unit in installed_units(unit_dir)
-        if unit.system == home.settings.system.name and unit.role in gone
-    ]
-
-
-def up_to_replace(
-    system: SystemSettings, roles: Sequence[Role], given: InstallOptions
-) -> tuple[Path | None, str | None]:
-    """Return the folder if its `threefold up` runs and has to end, and the files agent that the services need.
-
-    Raises Refused if `up` runs an agent that no service would replace: commits would wait for it.
-    """
-    settings = system.settings
-    if roles or not isinstance(settings, Settings) or system.file.resolve().name != local_files.SETTINGS:
-        return None, given.agent
-    if not up_runs(settings.folder) or (ownership_of(settings).has_password and not system.in_folder):
-        return (
-            None,
-            given.agent,
-        )  # the services of NAME would not replace the PostgreSQL and the stores of such a folder
-    running = {each.name for each in servers(settings.folder)}
-    agents = [name for name in agent_names(settings) if name.removeprefix("threefold_") in running]
-    # If `up` protects without an agent, it was told so: the files of the same path may be on another host.
-    agent = given.agent or next(iter(agents), NONE if Role.PROTECT in running else None)
-    if left := [name for name in agents if name != agent]:
-        raise Refused(
-            f"`threefold up` runs the files agent {left[0]}, which would get no service",
-            hint="the services of a host include one agent: give its [[files]] one standby name",
-        )
-    return settings.folder, agent
-
-
-def refuse_name_of_another(system: SystemSettings, unit_dir: Path) -> None:
-    """Units are named after the system, so those of another folder with the same name would be overwritten."""
-    for unit in installed_units(unit_dir):
-        other = unit.folder if unit.system == system.name else None
-        if (
-            other
-            and other != system.file.resolve().parent
-            and os.path.lexists(other if system.in_folder else other / local_files.SETTINGS)
-        ):
-            raise Refused(
-                f"the services of the system {system.name} already run {other}",
-                hint=f"if that is no longer needed: threefold down {shlex.quote(str(other))} --release",
-            )
 
 
 def _next_command(home: Home, given: InstallOptions) -> str:

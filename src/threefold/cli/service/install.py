@@ -14,7 +14,7 @@ from threefold.cli.shared.output import Output
 from threefold.host.systemd import install
 from threefold.host.systemd.account import run_threefold
 from threefold.host.systemd.install import Installation
-from threefold.host.systemd.take_over import await_firewalls, check_hand_over, take_over, wait_for_successor
+from threefold.host.systemd.take_over import await_firewalls, check_hand_over, start_services
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS
 from threefold.host.systemd.units import Runtime, Service
 from threefold.kernel.clock import SystemClock
@@ -87,21 +87,8 @@ def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Pa
         start = False
     install.enable(plan)
     if start:
-        execute(_start(plan, of_up, output), output)
+        execute(start_services(plan, of_up, SystemClock(), output.note), output)
     return start
-
-
-async def _start(plan: Installation, of_up: Path | None, output: Output) -> None:
-    clock = SystemClock()
-    note = output.detail if of_up else output.note
-    if of_up:
-        output.note("handing over to the services")
-    running = await take_over(of_up, plan, clock, output.detail) if of_up else []
-    await install.start(plan, running, clock, note)
-    if of_up:
-        await wait_for_successor(plan, clock, output.detail)
-    note("waiting for the services to start")
-    await install.wait_until_started([each.enabled_unit for each in plan.services], clock)
 
 
 def _summary(plan: Installation, create: str, remove: str, *, with_details: bool = True) -> Iterator[str]:

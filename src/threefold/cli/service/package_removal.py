@@ -18,8 +18,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
-from threefold.cli.shared.existing_database import active_primary, configured_primary
 from threefold.cli.shared.find_settings import system_files
+from threefold.host.init.existing_primary import active_primary, configured_primary
 from threefold.host.init.known_systems import noted_systems, was_released
 from threefold.host.init.primary_steps import released_names
 from threefold.host.systemd.account import find_account

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from rich.table import Table
 
-from threefold.cli.service.folder import folder_named, install_folder, refuse_name_of_another, up_to_replace
+from threefold.cli.service.folder import folder_named, install_folder
 from threefold.cli.service.install import install_services
 from threefold.cli.service.options import (
     InstallOptions,
@@ -19,7 +19,7 @@ from threefold.cli.service.options import (
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
 from threefold.cli.shared.past_folder import refuse_past
-from threefold.host.systemd.install import remove_units, restart_in_turn
+from threefold.host.systemd.install import refuse_name_of_another, remove_units, restart_in_turn
 from threefold.host.systemd.restart_check import refuse_unusable_settings
 from threefold.host.systemd.roles import Role, is_bridge, parse_roles
 from threefold.host.systemd.storage_service import storage_service
@@ -27,6 +27,7 @@ from threefold.host.systemd.sudo import become_root
 from threefold.host.systemd.system_services import shared_services, system_services
 from threefold.host.systemd.system_settings import read_system
 from threefold.host.systemd.systemctl import unit_states
+from threefold.host.systemd.take_over import up_to_replace
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
@@ -55,7 +56,7 @@ def install(given: InstallOptions) -> None:
         refuse_past(file)
         system = read_system(file.stem, file)
         refuse_name_of_another(system, given.unit_dir or SYSTEM_UNITS)
-        of_up, agent = up_to_replace(system, roles, given)
+        of_up, agent = up_to_replace(system, roles, given.agent)
         services, selection = system_services(system, roles, given.site, agent), f"--system {file.stem}"
     protects = any(service.arguments[0] in {"protect", "files"} for service in services)
     check = f"threefold status {selection}" if protects else "threefold service list"

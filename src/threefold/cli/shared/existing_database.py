@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shlex
 from collections.abc import Callable
@@ -17,8 +16,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary
-from threefold.host.init.primary_steps import release_refusal, released_names
+from threefold.host.init.existing_primary import ExistingPrimary, configured_primary
 from threefold.host.up.processes import accepts_connections
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
@@ -30,8 +28,7 @@ from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.manager_advice import REMOVE_HOOK, drop_slot
 from threefold.protect.production.standing import Role
-from threefold.recover.folder.system_id import system_id
-from threefold.settings.components import active_site_reader, open_parts, primary_of
+from threefold.settings.components import primary_of
 from threefold.settings.home import Home
 
 _NOT_PRODUCTION: dict[Role | None, str] = {
@@ -39,21 +36,6 @@ _NOT_PRODUCTION: dict[Role | None, str] = {
     Role.REPLACED: "[yellow]This primary was replaced, so production gets nothing that is saved here.[/]\n"
     "Keep the application stopped, copy what you need, and stop this PostgreSQL.",
 }
-
-
-def configured_primary(home: Home) -> ExistingPrimary:
-    return ExistingPrimary(primary_of(home.settings).dsn)
-
-
-async def active_primary(home: Home, timeout_s: float) -> tuple[str, ExistingPrimary | None]:
-    """Ask the stores for the system's id and the primary of the active site. Empty and None if they do not answer."""
-    system = ""
-    with suppress(ThreefoldError, TimeoutError):
-        async with asyncio.timeout(timeout_s), open_parts(home.settings, verb="look") as parts:
-            system = system_id(parts)
-            if active := (await active_site_reader(parts)()).primary:
-                return system, ExistingPrimary(active.dsn)
-    return system, None
 
 
 def administrator(login: str, home: Home, output: Output, show: Callable[[str], None] | None = None) -> Administrator:
@@ -68,23 +50,6 @@ def administrator(login: str, home: Home, output: Output, show: Callable[[str], 
         typed = ask_passphrase(f"Password of {found.name} (it is not stored): ")
         found.password = typed.text if typed else None
     return found
-
-
-async def released_by_manager(primary: ExistingPrimary) -> str | None:
-    """synchronous_standby_names of a managed server. Raises Refused with the manager's steps while it has the wait.
-
-    None: a plain server, or one that does not answer Threefold's role. The administrator's session then decides.
-    """
-    try:
-        manager = await primary.manager()
-        if manager is None:
-            return None
-        names = (await primary.commits()).names
-    except ThreefoldError:
-        return None
-    if (released := released_names(names)) is not None:
-        raise release_refusal(manager, released)
-    return names
 
 
 async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, Any], list[str]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 from threefold.cli.shared.output import Output
@@ -22,7 +23,17 @@ _START_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1
 
 
+@dataclass(frozen=True, slots=True)
+class ConsoleAccess:
+    """How to open the console, as JSON fields and as plain text."""
+
+    facts: dict[str, str | None]
+    lines: list[str]
+
+
 class UpConsole:
+    """The console among the servers of ``stack``."""
+
     def __init__(self, stack: Stack, output: Output) -> None:
         self._stack = stack
         self._output = output
@@ -47,8 +58,13 @@ class UpConsole:
         self._output.warn(f"the console uses another port: {port} {problem}. To keep one, set [console] listen")
         return f"{host}:{free_ports(1)[0]}"
 
-    async def facts(self) -> dict[str, str | None]:
-        """Waits until it listens or has ended. ``url`` is None if it does not listen, and the links in a log."""
+    async def access(self) -> ConsoleAccess:
+        """Wait until the console listens or has ended, and say how to open it."""
+        facts = await self._facts()
+        return ConsoleAccess(facts, self._lines(facts))
+
+    async def _facts(self) -> dict[str, str | None]:
+        """Return the JSON fields. ``url`` is None if the console does not listen, and the links are None in a log."""
         clock, child = SystemClock(), self._stack.children.get(CONSOLE)  # None: a service runs it
         deadline = clock.monotonic() + _START_TIMEOUT_S
         while not last_url(self._folder) and child and child.running and clock.monotonic() < deadline:
@@ -60,8 +76,7 @@ class UpConsole:
                 facts |= {f"{role}_link": f"{url}/{Links(self._folder).secret(role)}" for role in ConsoleRole}
         return facts
 
-    def lines(self, facts: dict[str, str | None]) -> list[str]:
-        """Plain text."""
+    def _lines(self, facts: dict[str, str | None]) -> list[str]:
         if link := facts["operator_link"]:
             return ["The console shows the protection, and recovers. Keep its link secret:", f"  {link}"]
         state = f"is at {facts['url']}. To get" if facts["url"] else "does not run yet. When it does, to get"

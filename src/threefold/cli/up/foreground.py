@@ -1,30 +1,91 @@
-"""Connects the supervisor to the terminal, for both kinds of primary of `threefold up`."""
+"""Runs the steps of `threefold up` (host/up) in the foreground, and shows them on the terminal."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+import sys
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
-from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from rich.markup import escape
 
+from threefold.cli.shared import existing_database as database
+from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
-from threefold.cli.up.log_printer import LogPrinter
+from threefold.cli.up.check_findings import CheckFindings
+from threefold.cli.up.console import UpConsole
+from threefold.cli.up.log_printer import LogPrinter, append_to_log
 from threefold.cli.up.news import News
-from threefold.host.systemd.unit_folder import has_guard_service
-from threefold.host.up.guard import GuardDuty, GuardKeeper
-from threefold.host.up.lifetime import run_until_stopped
+from threefold.cli.up.options import UpOptions
+from threefold.cli.up.question import answer_to, may_ask
+from threefold.cli.up.resident import report_hand_over
+from threefold.cli.up.services import Installer
+from threefold.cli.up.shrink import Shrinker
+from threefold.cli.up.start_report import existing_report, own_report, quoted, stores_report
+from threefold.cli.up.stopped import stop_report
+from threefold.health.rules.cause_words import plain
+from threefold.health.status.setup_list import SetupItem, setup_list
+from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.up import hand_over
+from threefold.host.up.existing_steps import ExistingPrimaryState, ExistingPrimarySteps, create_lost_store
+from threefold.host.up.flow import UpRequest, bring_up, guard_duty, run_with_guard
+from threefold.host.up.own_steps import OwnPrimaryState, OwnPrimarySteps
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.stack import Stack
-from threefold.kernel import local_files
+from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.protect.guard.guard_wiring import guard_files
-from threefold.recover.sheet.recovery_sheet import facts_of_primary, refresh_sheet
+from threefold.kernel.installation import systemd_runs
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
 from threefold.settings.no_credentials import credential_warnings
+
+_TAKE_OVER_QUESTION: Final = "Type 'take over' to make this database production, or press Enter to leave it: "
+
+
+def run_servers(home: Home, given: UpOptions, lock: HeldLock) -> Installer:
+    """Run the folder's servers until `up` ends. Returns the installation of the services, which may still run."""
+    output = given.output
+    terminal = UpTerminal(output, installs=given.service)
+    installer = Installer(home, output, requested=given.service)
+    flow = partial(bring_up, reports=terminal.reports, new_store=given.new_store, offer_services=installer.offer)
+    existing = None
+    if home.owns_primary and not given.stores_only:
+        work = partial(flow, primary=OwnPrimarySteps(_request(home, given), terminal))
+    else:
+        steps = existing = _existing_steps(home, given, terminal)
+        work = partial(flow, primary=steps, shrink=Shrinker(lock, output, lambda: steps.primary.dsn).run)
+    # With --stores-only, `up` is also a service.
+    execute(run(home, output, work, with_guard=not given.stores_only), output, logs=given.stores_only)
+
+    if hand_over.is_complete(home.folder):
+        report_hand_over(output)
+    elif existing is None:
+        output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
+    else:
+        facts, lines = stop_report(home, existing.primary if existing.began else None, output)
+        output.report(facts, *lines)
+    return installer
+
+
+def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> None:
+    """Do what the services cannot: prepare the primary, as after a recovery. Starts no server, and returns."""
+    output = given.output
+    output.note(f"systemd already runs {home.folder}, so `threefold up` starts no server")
+    if given.new_store is not None:
+        create_lost_store(home, given.new_store)
+    execute(_existing_steps(home, given, UpTerminal(output)).complete(services), output)
+
+
+def take_over_beside(home: Home, given: UpOptions) -> None:
+    """Apply --take-over while another `threefold up` runs the servers."""
+    output = given.output
+    execute(_existing_steps(home, given, UpTerminal(output)).take_over_beside(), output)
+    output.report(
+        {"standing": {"state": "production"}},
+        "This database is production. To follow its protection:",
+        f"  threefold status --config {quoted(home.config)}",
+    )
 
 
 async def run(
@@ -36,39 +97,85 @@ async def run(
     with_guard: bool = True,
 ) -> None:
     """Run ``work``, which starts the servers, and keep their logs until a signal or a failure stops them."""
-    clock, reports = SystemClock(), RestartCallbacks(output.warn, output.note)
     known = frozenset([*home.settings.warnings(), *credential_warnings(home.settings)])  # each server repeats them
     printer = LogPrinter(output, HomeFolder(home.folder), News(known))
-    stack = Stack(home, clock, printer, pretty_logs=not output.as_json, logs_to_files=logs_to_files)
+    stack = Stack(home, SystemClock(), printer, pretty_logs=not output.as_json, logs_to_files=logs_to_files)
     duty = guard_duty(home) if with_guard else None
-    guard = GuardKeeper(duty, reports, clock) if duty else None
-    if guard:
-        guard.start()  # first: commits may be waiting already, and the stores may be away
-    try:
-        await run_until_stopped(home, stack, partial(work, stack), reports, guard)
-    finally:
-        if guard and home.owns_primary:  # its PostgreSQL has stopped too
-            await guard.stop()
+    await run_with_guard(home, stack, partial(work, stack), UpTerminal(output).reports, duty)
 
 
-def guard_duty(home: Home) -> GuardDuty | None:
-    """Describe the folder's guard, or return None if its commits may wait without a limit."""
-    settings = home.settings
-    if settings.system.max_wait is None:
-        return None
-    return GuardDuty(
-        guard_files(settings),
-        home.config,
-        settings.folder / local_files.FROM_STORES,
-        partial(has_guard_service, home.folder),
+def _request(home: Home, given: UpOptions) -> UpRequest:
+    # Settings without [console] may belong to a script or a unit that relies on the end of `up`.
+    is_attended = "console" in home.settings.model_fields_set or sys.stderr.isatty()
+    return UpRequest(
+        agents=given.agent or (),
+        new_store=given.new_store,
+        stores_only=given.stores_only,
+        take_over=given.take_over,
+        recover=given.recover,
+        stops_on_failure=given.stop_on_failure or not is_attended,
     )
 
 
-async def renew_sheet(home: Home, dsn: str, output: Output) -> Path | None:
-    """Write the recovery sheet again, with what the server needs today. A failure is a warning."""
-    try:
-        facts = await facts_of_primary(dsn)
-        return refresh_sheet(home.settings, facts, SystemClock().now()) if facts else None
-    except ThreefoldError as error:
-        output.warn(escape(error.message))
-        return None
+def _existing_steps(home: Home, given: UpOptions, terminal: UpTerminal) -> ExistingPrimarySteps:
+    """Prepare the steps with the login of --admin. Its changes go to the log, and with --verbose to the terminal."""
+
+    def show(change: str) -> None:
+        append_to_log(home, "admin", change)
+        given.output.detail(f"  {change}")
+
+    administrator = database.administrator(given.admin, home, given.output, show) if given.admin else None
+    return ExistingPrimarySteps(home, _request(home, given), terminal, administrator)
+
+
+class UpTerminal:
+    """The dialogue of both kinds of steps. host/up describes its methods."""
+
+    def __init__(self, output: Output, *, installs: bool = False) -> None:
+        """Print to ``output``. ``installs`` says that --service was given."""
+        self.reports = RestartCallbacks(self._warn, output.note)
+        self._output = output
+        self._installs = installs and systemd_runs()
+        self._findings = CheckFindings(output)
+
+    def _warn(self, text: str) -> None:
+        """Print a plain warning. Only the terminal reads markup."""
+        is_rendered = not (self._output.as_json or self._output.as_log)
+        self._output.warn(escape(text) if is_rendered else text)
+
+    def note_of_recovery(self, text: str) -> None:
+        if self._output.shows_details:
+            self._output.note(text)
+        elif self._output.is_news(text):
+            self._output.note(plain(str(text)))
+
+    def add_findings(self, findings: Sequence[Mapping[str, Any]], *, refuses: bool) -> None:
+        self._findings.add(findings, refuses=refuses)
+
+    async def confirms_take_over(self, situation: str) -> bool:
+        if not may_ask(self._output):
+            return False
+        self._warn(situation)
+        return await answer_to(_TAKE_OVER_QUESTION) == "take over"
+
+    async def start_console(self, stack: Stack) -> None:
+        await UpConsole(stack, self._output).start()
+
+    async def show_console(self, stack: Stack) -> None:
+        console = await UpConsole(stack, self._output).access()
+        self._output.note("\n".join(console.lines))
+
+    def show_stores(self, stack: Stack, primary: ExistingPrimary) -> None:
+        stores_report(stack, primary, self._output)
+
+    async def report_existing(self, stack: Stack, state: ExistingPrimaryState) -> list[SetupItem]:
+        console = await UpConsole(stack, self._output).access()
+        protection = None if isinstance(state.status, ThreefoldError) else state.status.protection
+        setup = setup_list(state.home.settings, protection)
+        self._findings.show_rest(protection, setup)
+        existing_report(stack, state, setup, console, self._output, installs=self._installs)
+        return setup
+
+    async def report_own(self, stack: Stack, state: OwnPrimaryState) -> None:
+        console = await UpConsole(stack, self._output).access()
+        own_report(stack, state, console, self._output, installs=self._installs)

@@ -5,12 +5,9 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from functools import partial
-from typing import TYPE_CHECKING
 
 from rich.markup import escape
 
-from threefold.cli.shared.common import execute
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.cli.up.missing_secrets import with_missing_secrets
 from threefold.cli.up.options import UpOptions
@@ -19,14 +16,10 @@ from threefold.host.systemd.sudo import as_root
 from threefold.host.up import hand_over
 from threefold.host.up.preflight import refusal
 from threefold.host.up.survey import obstacles, standby_folder
-from threefold.host.up.up_lock import HeldLock, hold_up_lock, is_free, up_is_service
+from threefold.host.up.up_lock import hold_up_lock, is_free, up_is_service
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import start_child
 from threefold.settings.home import Home
-
-if TYPE_CHECKING:
-    from threefold.cli.up.services import Installer
 
 
 def up(given: UpOptions) -> None:
@@ -36,9 +29,9 @@ def up(given: UpOptions) -> None:
     home = with_missing_secrets(home, given)
     services = _services_that_run(home, given)
     if given.take_over and (home.owns_primary or not services) and not is_free(home.folder):
-        from threefold.cli.up import existing  # noqa: PLC0415 - a slow import
+        from threefold.cli.up import foreground  # noqa: PLC0415 - a slow import
 
-        existing.take_over_beside(home, given)
+        foreground.take_over_beside(home, given)
         return
     if services:
         _beside_services(home, given, services)
@@ -49,44 +42,11 @@ def up(given: UpOptions) -> None:
         error = refusal(obstacles(home, new_store=given.new_store, stores_only=given.stores_only))
         if error is not None:
             raise error
-        installer = _run_servers(home, given, lock)
+        from threefold.cli.up import foreground  # noqa: PLC0415 - takes a second, which a refusal does not need
+
+        installer = foreground.run_servers(home, given, lock)
     if code := installer.wait():  # it continues when the lock is free
         sys.exit(code)
-
-
-def _run_servers(home: Home, given: UpOptions, lock: HeldLock) -> Installer:
-    from threefold.cli.up import existing, foreground  # noqa: PLC0415 - takes a second, which a refusal does not need
-    from threefold.cli.up.own_primary import OwnPrimary  # noqa: PLC0415
-    from threefold.cli.up.resident import report_hand_over  # noqa: PLC0415
-    from threefold.cli.up.services import Installer  # noqa: PLC0415
-    from threefold.host.up.flow import bring_up  # noqa: PLC0415
-
-    output = given.output
-    installer = Installer(home, output, requested=given.service)
-    if home.owns_primary and not given.stores_only:
-        primary = OwnPrimary(
-            output,
-            given.recover,
-            given.agent or (),
-            _stays(given, home),
-            take_over=given.take_over,
-            installs=given.service and systemd_runs(),
-        )
-        work = partial(
-            bring_up,
-            primary=primary,
-            reports=primary.reports,
-            new_store=given.new_store,
-            offer_services=installer.offer,
-        )
-        execute(foreground.run(home, output, work), output)
-    else:
-        existing.protect(home, given, installer, lock)
-    if hand_over.is_complete(home.folder):
-        report_hand_over(output)
-    elif home.owns_primary and not given.stores_only:
-        output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
-    return installer
 
 
 def _services_that_run(home: Home, given: UpOptions) -> list[str]:
@@ -104,9 +64,9 @@ def _beside_services(home: Home, given: UpOptions, services: list[str]) -> None:
         )
     _start_the_rest(home, given)
     if not (home.owns_primary or given.stores_only):
-        from threefold.cli.up import existing  # noqa: PLC0415 - a slow import
+        from threefold.cli.up import foreground  # noqa: PLC0415 - a slow import
 
-        existing.beside_services(home, given, services)
+        foreground.beside_services(home, given, services)
         return
     given.output.report(
         {"services": services},
@@ -128,11 +88,6 @@ def _start_the_rest(home: Home, given: UpOptions) -> None:
         return
     if code := start_child(as_root([*arguments, *given.output.options])).wait():
         sys.exit(code)
-
-
-def _stays(given: UpOptions, home: Home) -> bool:
-    """Settings without [console] may belong to a script or a unit that relies on the end of `up`."""
-    return not given.stop_on_failure and ("console" in home.settings.model_fields_set or sys.stderr.isatty())
 
 
 def _check_options(given: UpOptions, home: Home) -> None:

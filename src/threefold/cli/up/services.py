@@ -1,13 +1,10 @@
-"""The way from `threefold up` to the services: the list of what is missing, the offer, and the hand-over."""
+"""Offers the services at the end of the start of `threefold up`, and runs their installation."""
 
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterator, Sequence
-from itertools import groupby
+from collections.abc import Sequence
 from typing import Final
-
-from rich.markup import escape
 
 from threefold.cli.shared.output import Output
 from threefold.cli.up.question import answer_to, may_ask
@@ -22,17 +19,6 @@ from threefold.settings.home import Home
 
 _POLL_S: Final = 0.5
 _QUESTION: Final = "Install the services now, so that Threefold survives a reboot? [Y/n] "
-
-
-def missing_lines(items: Sequence[SetupItem]) -> Iterator[str]:
-    """The end of the report: the entries that are not done, each with its command."""
-    if missing := [item for item in items if not item.done]:
-        yield ""
-        yield "[bold yellow]Still to do[/] before you leave it alone:"
-    for command, alike in groupby(missing, key=lambda item: item.command):
-        yield from (f"- {escape(item.text)}" for item in alike)
-        if command:
-            yield f"  {escape(command)}"
 
 
 class Installer:

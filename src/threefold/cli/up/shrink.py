@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from threefold.cli.shared.output import Output
-from threefold.cli.up.foreground import guard_duty
 from threefold.cli.up.resident import RESIDENT, TRIAL, UpState
+from threefold.host.up.flow import guard_duty
 from threefold.host.up.schedule import Schedule
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import HeldLock

@@ -1,10 +1,11 @@
-"""Recognises the findings about a single store by their subjects, which `check --json` gives as names."""
+"""Recognises the findings about a store or a switch by their subjects, which `check --json` gives as names."""
 
 from __future__ import annotations
 
 from typing import Final
 
 OF_A_STORE: Final = ("store ", "lock on ")  # how the subjects of requirements.py begin
+OF_A_SWITCH: Final = ("recovery site", "recovery address")  # subjects that matter only with [recovery]
 
 
 def store_named_in(subject: str) -> str:

@@ -30,6 +30,9 @@ from threefold.postgres.server_errors import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.protect.primary.agent_links import STAND_IN
 from threefold.protect.primary.cluster_manager import Manager
+from threefold.recover.folder.system_id import system_id
+from threefold.settings.components import active_site_reader, open_parts, primary_of
+from threefold.settings.home import Home
 
 _NAME: Final = "threefold up"  # never a standby's name: commits could wait for this connection
 _POLL_S: Final = 0.5
@@ -240,3 +243,19 @@ def _is_of_host(interface: str) -> bool:
         folder = Path("/sys/class/net", interface)
         return (folder / "iflink").read_text() == (folder / "ifindex").read_text()
     return False
+
+
+def configured_primary(home: Home) -> ExistingPrimary:
+    """Return the primary that [system] dsn names."""
+    return ExistingPrimary(primary_of(home.settings).dsn)
+
+
+async def active_primary(home: Home, timeout_s: float) -> tuple[str, ExistingPrimary | None]:
+    """Ask the stores for the system's id and the primary of the active site. Empty and None if they do not answer."""
+    system = ""
+    with suppress(ThreefoldError, TimeoutError):
+        async with asyncio.timeout(timeout_s), open_parts(home.settings, verb="look") as parts:
+            system = system_id(parts)
+            if active := (await active_site_reader(parts)()).primary:
+                return system, ExistingPrimary(active.dsn)
+    return system, None

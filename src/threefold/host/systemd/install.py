@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -11,13 +12,23 @@ from typing import Final
 
 from threefold.host.systemd import account as accounts
 from threefold.host.systemd.roles import Role, parse_unit
+from threefold.host.systemd.system_settings import SystemSettings
 from threefold.host.systemd.systemctl import systemctl, unit_states
-from threefold.host.systemd.unit_folder import SYSTEM_UNITS, compare, delete_units, replaced_units, write_unit
+from threefold.host.systemd.unit_folder import (
+    SYSTEM_UNITS,
+    compare,
+    delete_units,
+    installed_units,
+    replaced_units,
+    write_unit,
+)
 from threefold.host.systemd.units import Runtime, Service, unit_files
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.installation import systemd_runs
 from threefold.postgres.binaries import Account
+from threefold.settings.home import Home
 
 _POLL_S: Final = 0.25
 _STABLE_S: Final = 3.0  # a wrong key or password ends a process soon after its start
@@ -54,6 +65,31 @@ def plan_installation(
     changes, replaced = compare(folder, files), [*replaced_units(folder, files), *obsolete]
     paths, account = accounts.missing_paths(services, runtime), accounts.find_account(runtime.user)
     return Installation(services, runtime, folder, files, changes, replaced, paths, account)
+
+
+def obsolete_units(home: Home, unit_dir: Path) -> list[str]:
+    """Find the units that cannot start, because the last local store or set of files has left the settings."""
+    gone = [role for role, need in ((Role.STORES, home.local_stores), (Role.FILES, home.settings.files)) if not need]
+    return [
+        unit.name
+        for unit in installed_units(unit_dir)
+        if unit.system == home.settings.system.name and unit.role in gone
+    ]
+
+
+def refuse_name_of_another(system: SystemSettings, unit_dir: Path) -> None:
+    """Raise Refused if another folder has the same system's name: its units would be overwritten."""
+    for unit in installed_units(unit_dir):
+        other = unit.folder if unit.system == system.name else None
+        if (
+            other
+            and other != system.file.resolve().parent
+            and os.path.lexists(other if system.in_folder else other / local_files.SETTINGS)
+        ):
+            raise Refused(
+                f"the services of the system {system.name} already run {other}",
+                hint=f"if that is no longer needed: threefold down {shlex.quote(str(other))} --release",
+            )
 
 
 def check_installation(plan: Installation) -> bool:

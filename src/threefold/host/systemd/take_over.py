@@ -20,20 +20,25 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.systemd.account import run_trial
-from threefold.host.systemd.install import Installation, wait_until_started
+from threefold.host.systemd.install import Installation, start, wait_until_started
 from threefold.host.systemd.roles import Role
+from threefold.host.systemd.system_settings import SystemSettings
 from threefold.host.systemd.systemctl import systemctl
 from threefold.host.systemd.unit_folder import units_of
 from threefold.host.systemd.units import Service
 from threefold.host.up import hand_over
+from threefold.host.up.file_agents import NONE, agent_names
 from threefold.host.up.shutdown import servers, stop_up
 from threefold.host.up.up_lock import is_free, read_holder
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.installation import systemd_runs
+from threefold.kernel.output.notes import Detail
 from threefold.protect.primary.active_site import APPLICATION_NAME
+from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.home import Home
+from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.connecting import policy
 from threefold.storage.stores.opening import await_room
 
@@ -55,6 +60,31 @@ def is_up_a_service(folder: Path) -> bool:
     )
 
 
+def up_to_replace(
+    system: SystemSettings, roles: Sequence[Role], chosen_agent: str | None
+) -> tuple[Path | None, str | None]:
+    """Return the folder if its `threefold up` runs and has to end, and the files agent that the services need.
+
+    Raises Refused if `up` runs an agent that no service would replace: commits would wait for it.
+    """
+    settings = system.settings
+    if roles or not isinstance(settings, Settings) or system.file.resolve().name != local_files.SETTINGS:
+        return None, chosen_agent
+    # The services of NAME would not replace the PostgreSQL and the stores of a folder with its own primary.
+    if not up_runs(settings.folder) or (ownership_of(settings).has_password and not system.in_folder):
+        return None, chosen_agent
+    running = {each.name for each in servers(settings.folder)}
+    agents = [name for name in agent_names(settings) if name.removeprefix("threefold_") in running]
+    # If `up` protects without an agent, it was told so: the files of the same path may be on another host.
+    agent = chosen_agent or next(iter(agents), NONE if Role.PROTECT in running else None)
+    if left := [name for name in agents if name != agent]:
+        raise Refused(
+            f"`threefold up` runs the files agent {left[0]}, which would get no service",
+            hint="the services of a host include one agent: give its [[files]] one standby name",
+        )
+    return settings.folder, agent
+
+
 def check_hand_over(folder: Path, plan: Installation) -> None:
     """Raise Refused if the services could not continue a protection that `up` gives."""
     if _confirming_servers(folder) and (problem := _trial(folder, plan)):
@@ -67,6 +97,24 @@ def check_hand_over(folder: Path, plan: Installation) -> None:
 async def await_firewalls(folder: Path, role: policy.Role = policy.Role.COMMAND) -> None:
     """Wait until the firewalls of the SFTP stores leave room for a process in that role; by default for a trial."""
     await await_room({store.name: store.url for store in Home.at(folder).settings.store if store.is_sftp}, role)
+
+
+async def start_services(plan: Installation, of_up: Path | None, clock: Clock, note: Callable[[str], None]) -> None:
+    """Start the installed services, in place of the `up` that runs the folder ``of_up``. Raises ThreefoldError."""
+
+    def detail(text: str) -> None:
+        note(Detail(text))
+
+    if of_up is None:
+        await start(plan, [], clock, note)
+        note("waiting for the services to start")
+    else:
+        note("handing over to the services")
+        running = await take_over(of_up, plan, clock, detail)
+        await start(plan, running, clock, detail)
+        await wait_for_successor(plan, clock, detail)
+        detail("waiting for the services to start")
+    await wait_until_started([each.enabled_unit for each in plan.services], clock)
 
 
 async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callable[[str], None]) -> list[str]:
@@ -90,7 +138,7 @@ async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callab
 async def wait_for_successor(plan: Installation, clock: Clock, note: Callable[[str], None]) -> None:
     """Wait until the service that runs `up` itself protects, if there is one. Raises ThreefoldError.
 
-    It tells systemd that it has started only after its DRaaS server and files agent confirm (cli/up/own_primary.py).
+    It tells systemd that it has started only after its DRaaS server and files agent confirm (host/up/own_steps.py).
     """
     for unit in _units(plan, Role.UP):
         note("waiting until the service has started PostgreSQL and protects it")

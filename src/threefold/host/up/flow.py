@@ -1,7 +1,7 @@
 """The steps of `threefold up` in their order, for a PostgreSQL in the folder and for an existing one.
 
 `bring_up` is the only flow. What differs between the two kinds of primary is behind `PrimarySteps`, which
-cli/up/own_primary.py and cli/up/existing.py implement, because they also tell the user about it.
+own_steps.py and existing_steps.py implement. They print nothing themselves: the verb hands them an `UpDialogue`.
 """
 
 from __future__ import annotations
@@ -9,21 +9,64 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Protocol
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Protocol
 
+from threefold.health.status.collector import read_status
 from threefold.health.status.setup_list import SetupItem
+from threefold.health.status.system_status import SystemStatus
+from threefold.host.systemd.unit_folder import has_guard_service
 from threefold.host.up.file_agents import agent_names, local_agents, local_paths, unasked_agents
+from threefold.host.up.guard import GuardDuty, GuardKeeper
+from threefold.host.up.lifetime import run_until_stopped
 from threefold.host.up.restarts import RestartCallbacks, beside
 from threefold.host.up.schedule import Schedule
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import up_is_service
+from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import NotFound
+from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.installation import CRM_INSTALL_HINT
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.recover.sheet.recovery_sheet import facts_of_primary, refresh_sheet
+from threefold.settings.components import open_unchecked
+from threefold.settings.home import Home
+
+_SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
+_DEGRADED_MEASUREMENTS: Final = 3
+_POLL_S: Final = 0.5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpRequest:
+    """What the user has asked of `threefold up`."""
+
+    agents: Sequence[str] = ()  # the values of --agent
+    new_store: str | None = None  # a local store that has lost its disk
+    stores_only: bool = False
+    take_over: bool = False  # make the database production, even if it is a copy or was replaced
+    recover: bool = False  # recover the folder's own database if it is lost
+    stops_on_failure: bool = False  # end when the folder's own PostgreSQL, the DRaaS server or the CRM ends
+
+
+class UpDialogue(Protocol):
+    """What the steps for both kinds of primary need from the verb. All texts are plain."""
+
+    @property
+    def reports(self) -> RestartCallbacks:
+        """Where notes and warnings go."""
+
+    async def confirms_take_over(self, situation: str) -> bool:
+        """Describe the situation, and ask whether the database is to become production. False if no person answers."""
+
+    async def start_console(self, stack: Stack) -> None:
+        """Start the console unless it runs, and do not wait for it. It is an optional feature."""
 
 
 class PrimarySteps(Protocol):
@@ -97,6 +140,37 @@ async def bring_up(
         await cancel_and_wait(*background)
 
 
+async def run_with_guard(
+    home: Home,
+    stack: Stack,
+    work: Callable[[], Coroutine[Any, Any, None]],
+    reports: RestartCallbacks,
+    duty: GuardDuty | None,
+) -> None:
+    """Start the guard, and run ``work``, which starts the servers, until a signal or a failure stops them."""
+    guard = GuardKeeper(duty, reports, SystemClock()) if duty else None
+    if guard:
+        guard.start()  # first: commits may be waiting already, and the stores may be away
+    try:
+        await run_until_stopped(home, stack, work, reports, guard)
+    finally:
+        if guard and home.owns_primary:  # its PostgreSQL has stopped too
+            await guard.stop()
+
+
+def guard_duty(home: Home) -> GuardDuty | None:
+    """Describe the folder's guard, or return None if its commits may wait without a limit."""
+    settings = home.settings
+    if settings.system.max_wait is None:
+        return None
+    return GuardDuty(
+        guard_files(settings),
+        home.config,
+        settings.folder / local_files.FROM_STORES,
+        partial(has_guard_service, home.folder),
+    )
+
+
 async def snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], int | None]:
     """List the snapshots, and find the current timeline. `list` waits for stores that are too slow for `status`."""
     status = await stack.run("status")
@@ -139,3 +213,30 @@ async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCall
             )
     await stack.start_agents(here, reports)
     return here
+
+
+async def measure(home: Home, *, settle: bool) -> SystemStatus:
+    """Measure the state. With ``settle``, repeat that while it may only show that the servers have just started."""
+    clock = SystemClock()
+    deadline = clock.monotonic() + _SETTLE_S
+    protected = 0
+    while True:
+        async with open_unchecked(home.settings) as parts:
+            status = await read_status(parts, used_s=0)
+        assessment, of_database = status.protection.assessment, status.protection.database
+        if of_database and of_database.protected and all(each.is_settled for each in status.protection.files):
+            protected += 1  # also if degraded, as by a store that is a moment late, or by a gap in the files
+        is_settled = protected >= _DEGRADED_MEASUREMENTS or (assessment.protected and not assessment.reasons)
+        if not settle or is_settled or clock.monotonic() > deadline:
+            return status
+        await clock.sleep(_POLL_S)
+
+
+async def renew_sheet(home: Home, dsn: str, reports: RestartCallbacks) -> Path | None:
+    """Write the recovery sheet again, with what the server needs today. A failure is a warning."""
+    try:
+        facts = await facts_of_primary(dsn)
+        return refresh_sheet(home.settings, facts, SystemClock().now()) if facts else None
+    except ThreefoldError as error:
+        reports.warn(error.message)
+        return None

@@ -8,11 +8,8 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Final, Self
 
-from rich.markup import escape
-
-from threefold.cli.shared.output import Output
-from threefold.cli.up.question import answer_to, may_ask
 from threefold.health.rules.cause_words import plain
+from threefold.host.up.flow import UpDialogue
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -34,7 +31,6 @@ from threefold.settings.home import Home
 
 _POLL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0
-_QUESTION: Final = "Type 'take over' to make this database production, or press Enter to leave it: "
 _CONSEQUENCE: Final = (
     "If this database takes over, the other one stops confirming commits, and its newer changes are not brought here."
 )
@@ -51,10 +47,11 @@ class ProductionCheck:
     servers running for a later decision.
     """
 
-    def __init__(self, home: Home, dsn: str, output: Output, *, take_over: bool, stays: bool) -> None:
+    def __init__(self, home: Home, dsn: str, dialogue: UpDialogue, *, take_over: bool, stays: bool) -> None:
         self._home = home
         self._primary = PrimaryAddress(dsn, primary_of(home.settings).slot)
-        self._output = output
+        self._dialogue = dialogue
+        self._reports = dialogue.reports
         self._take_over = take_over
         self._stays = stays
         self._is_decided = False
@@ -75,7 +72,7 @@ class ProductionCheck:
         judgement = await self._judge()
         if judgement is None and error is not None:  # the stores are away; a later boot must not use the choice
             judgement = self._chosen_by
-            self._output.warn(_UNKNOWN_OUTCOME)
+            self._reports.warn(_UNKNOWN_OUTCOME)
         if judgement is not None:
             with suppress(ThreefoldError):
                 await withdraw_choice(self._primary, judgement)
@@ -108,7 +105,7 @@ class ProductionCheck:
     def note_wait(self, text: str) -> None:
         """Say that `up` still waits for the protection, unless the person knows that it will not begin."""
         if not self._has_warned:
-            self._output.note(text)
+            self._reports.note(text)
             self._is_late = True
 
     async def _until_decided(self) -> None:
@@ -126,14 +123,14 @@ class ProductionCheck:
         if error := await other_system_error(judgement, self._home.settings):
             if refuses:
                 raise Refused(f"cannot take over: {error.message}", hint=error.hint)
-            self._output.warn(escape(f"{error.message}\nhint: {error.hint}"))
+            self._reports.warn(f"{error.message}\nhint: {error.hint}")
             self._has_named_system = True
 
     def _name_restart(self) -> None:
         """Warn if the leader has started before a change of [system]: with the old dsn, it never finds this primary."""
         for finding in reported(self._leader.checks) if self._leader else ():
             if finding.id == "settings-outdated/protect" and "[system]" in finding.cause:
-                self._output.warn(escape(f"{plain(finding.text)}\nhint: {finding.remedy}"))
+                self._reports.warn(f"{plain(finding.text)}\nhint: {finding.remedy}")
                 self._has_named_restart = True
 
     async def _judge(self) -> Judgement | None:
@@ -155,11 +152,11 @@ class ProductionCheck:
             hint = f"{obstacle.hint}\nthen restart Threefold here, and repeat this command"
             raise Refused(f"cannot take over: {obstacle.message}", hint=hint)
         if judgement.is_led and not judgement.standing.needs_person:
-            self._output.note("this database is production already")
+            self._reports.note("this database is production already")
             if judgement.leader and (fork := await decide_open_fork(self._home.settings, judgement.leader)):
-                self._output.note(f"recoveries no longer ask whether the copy on {escape(fork.host)} is meant")
+                self._reports.note(f"recoveries no longer ask whether the copy on {fork.host} is meant")
         else:
-            self._output.note("making this database production")
+            self._reports.note("making this database production")
             self._chosen_by = judgement
             await choose_as_production(self._primary, judgement)
         self._is_decided = True
@@ -169,19 +166,16 @@ class ProductionCheck:
         settings, is_other_system = self._home.settings, judgement.is_other_system
         reason = standing_reason(judgement.standing, judgement.leader, settings, is_other_system=is_other_system)
         if self._stays:
-            self._output.warn(escape(f"{reason.text}\n{reason.remedy}"))
+            self._reports.warn(f"{reason.text}\n{reason.remedy}")
             self._is_decided = self._has_warned = True
             return
         hint = self._rehearsal_hint() if judgement.is_rehearsal else reason.remedy
-        if may_ask(self._output):
-            rehearsal = "\nAs a rehearsal, it is complete: leave it." if judgement.is_rehearsal else ""
-            self._output.warn(escape(f"{reason.text}.\n{_CONSEQUENCE}{rehearsal}"))
-            if await answer_to(_QUESTION) == "take over":
-                judgement = await self._judge() or judgement
-                await self._check_system(judgement, refuses=True)
-                await self._choose(judgement)
-                return
-        raise Refused(f"{reason.text}; production is unchanged", hint=hint)
+        rehearsal = "\nAs a rehearsal, it is complete: leave it." if judgement.is_rehearsal else ""
+        if not await self._dialogue.confirms_take_over(f"{reason.text}.\n{_CONSEQUENCE}{rehearsal}"):
+            raise Refused(f"{reason.text}; production is unchanged", hint=hint)
+        judgement = await self._judge() or judgement
+        await self._check_system(judgement, refuses=True)
+        await self._choose(judgement)
 
     def _rehearsal_hint(self) -> str:
         """Name the ways on for a recovered database whose production has lived since the recovery."""

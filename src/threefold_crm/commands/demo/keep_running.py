@@ -11,8 +11,8 @@ import psycopg
 
 from threefold.cli.shared.output import Output
 from threefold.cli.up import foreground
-from threefold.cli.up.own_primary import OwnPrimary
-from threefold.host.up.flow import bring_up
+from threefold.host.up.flow import UpRequest, bring_up
+from threefold.host.up.own_steps import OwnPrimarySteps
 from threefold.host.up.shutdown import kill_databases
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import hold_up_lock
@@ -27,8 +27,9 @@ async def keep_running(home: Home, output: Output) -> None:
     latest, earlier = (home.folder / name for name in RECOVERED)
     latest.rename(home.primary)
     await asyncio.to_thread(shutil.rmtree, earlier)
-    primary = OwnPrimary(output, lists_setup=False, prepare=partial(_make_history, output))
-    work = partial(bring_up, primary=primary, reports=primary.reports, new_store="S2")
+    terminal = foreground.UpTerminal(output)
+    primary = OwnPrimarySteps(UpRequest(), terminal, prepare_demo=partial(_make_history, output))
+    work = partial(bring_up, primary=primary, reports=terminal.reports, new_store="S2")
     with hold_up_lock(home.folder, None):
         try:
             await foreground.run(home, output, work, logs_to_files=True)

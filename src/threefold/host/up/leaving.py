@@ -1,0 +1,100 @@
+"""The steps with which `threefold down --release` ends the wait of commits, and removes the services."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import suppress
+from typing import Final
+
+from threefold.host.init.administrator import Administrator
+from threefold.host.init.existing_primary import ExistingPrimary, active_primary, configured_primary
+from threefold.host.init.primary_steps import release_refusal, released_names
+from threefold.host.systemd.sudo import as_root
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
+from threefold.host.up.restarts import RestartCallbacks
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.installation import systems_folder
+from threefold.protect.production.judgement import read_postmaster
+from threefold.settings.home import Home
+
+_ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
+
+
+async def primary_to_release(home: Home) -> ExistingPrimary:
+    """Return the server to release. After a fail-over, that is another one than that of [system] dsn.
+
+    Raises Refused if both take writes: on a clone, the active site's address can lead to the real production.
+    """
+    _, active = await active_primary(home, _ACTIVE_SITE_TIMEOUT_S)
+    configured = configured_primary(home)
+    if active and active.dsn != configured.dsn and await _are_two_primaries(configured, active):
+        raise Refused(
+            "two servers take writes, that of [system] dsn and that of the active site; nothing was changed",
+            hint="to end the protection of the active site, first stop the other PostgreSQL. To detach a clone, stop "
+            "Threefold on it, and run there: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();",
+        )
+    return active or configured
+
+
+async def _are_two_primaries(configured: ExistingPrimary, active: ExistingPrimary) -> bool:
+    """Decide whether these addresses are known to lead to different servers, of which the first is no standby."""
+    with suppress(ThreefoldError):
+        await configured.commits()  # fails for a standby
+        one, other = await read_postmaster(configured.dsn), await read_postmaster(active.dsn)
+        return one is not None and other is not None and one.started != other.started
+    return False
+
+
+async def released_by_manager(primary: ExistingPrimary) -> str | None:
+    """synchronous_standby_names of a managed server. Raises Refused with the manager's steps while it has the wait.
+
+    None: a plain server, or one that does not answer Threefold's role. The administrator's session then decides.
+    """
+    try:
+        manager = await primary.manager()
+        if manager is None:
+            return None
+        names = (await primary.commits()).names
+    except ThreefoldError:
+        return None
+    if (released := released_names(names)) is not None:
+        raise release_refusal(manager, released)
+    return names
+
+
+async def release_wait(primary: ExistingPrimary, administrator: Administrator) -> tuple[str, str]:
+    """Take the wait back. Returns synchronous_standby_names before and after that. Raises Refused if it remains."""
+    before, after = await administrator.release(primary)
+    if await _still_waits(primary):
+        raise Refused(
+            "commits still wait for Threefold, so nothing was stopped",
+            hint="--admin must name a superuser of the server that Threefold protects",
+        )
+    return before, after
+
+
+async def _still_waits(primary: ExistingPrimary) -> bool:
+    """Ask with Threefold's own role. False if it cannot log in: the administrator's session then decides."""
+    with suppress(ThreefoldError):
+        return released_names((await primary.commits()).names) is not None
+    return False
+
+
+def remove_services(home: Home, reports: RestartCallbacks) -> list[str]:
+    """Remove the system's units, and return their names. Raises ThreefoldError."""
+    name, installed = home.settings.system.name, installed_units(SYSTEM_UNITS)
+    if installed and (file := systems_folder() / f"{name}.toml").resolve() == home.config:
+        for shared in (unit for unit in installed if unit.system is None):
+            reports.warn(f"{shared.name} serves {name} until you remove {file} and reload that unit")
+    if not units_of(home.folder):
+        return []
+    reports.note("removing the services")
+    try:
+        command = as_root(["service", "uninstall", name])
+    except BadInput as error:
+        raise BadInput(f"commits no longer wait, but {error.message}", hint=error.hint) from None
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # its warnings are about the wait
+    if done.returncode:
+        problem = " ".join(done.stderr.split()).removeprefix("error: ")
+        raise ThreefoldError(f"cannot remove the services: {problem}", hint="correct that, and run this command again")
+    return [unit.name for unit in installed if unit.system == name]
