@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.features.patroni.replica_segments import Segments
+from threefold.features.patroni.local_replica import Segments
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import segment_name
 from threefold.postgres.wal.timeline import History, parse_history

@@ -145,7 +145,7 @@ def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
 
 
 async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
-    from threefold.features.console.console_server import serve  # noqa: PLC0415 - the links need no pages
+    from threefold.features.console.console_app import serve  # noqa: PLC0415 - the links need no pages
 
     section = setup.section
     address, certificate = given.listen or section.listen, certificate_of(section, setup.settings_folder)
@@ -174,7 +174,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
 
 async def _serve_again(given: ConsoleOptions, kept: KeptConsole) -> None:
     """Serve after a sleep, with the port and the lock that the process has kept."""
-    from threefold.features.console.console_server import serve  # noqa: PLC0415 - the links need no pages
+    from threefold.features.console.console_app import serve  # noqa: PLC0415 - the links need no pages
 
     certificate = (Path(kept.certificate[0]), Path(kept.certificate[1])) if kept.certificate else None
     with socket.socket(fileno=kept.listener) as listener:

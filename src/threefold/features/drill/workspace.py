@@ -28,8 +28,8 @@ _MAX_PATH_BYTES: Final = 85  # the path of a socket has at most 103
 _SHUTDOWN_S: Final = 0.7
 
 _SCHEDULED: Final = "scheduled"  # no system has this id
-_POLL_S: Final = 1.0
-_MAX_WAIT_S: Final = 20 * 3600.0  # a drill that hangs must not hold up the others for good
+_TURN_POLL_S: Final = 1.0
+_MAX_TURN_WAIT_S: Final = 20 * 3600.0  # a drill that hangs must not hold up the others for good
 
 
 def already_running() -> Refused:
@@ -105,7 +105,7 @@ class Workspace(TemporaryCopy):
 @asynccontextmanager
 async def turn_on_machine(clock: Clock, note: Callable[[str], None], name: str = _SCHEDULED) -> AsyncIterator[bool]:
     """Scheduled drills run one at a time: systems that were set up together are due together. Yields if it waited."""
-    until, waited = clock.monotonic() + _MAX_WAIT_S, False
+    until, waited = clock.monotonic() + _MAX_TURN_WAIT_S, False
     while True:
         with present("drill", name) as first:
             if first or clock.monotonic() > until:
@@ -114,7 +114,7 @@ async def turn_on_machine(clock: Clock, note: Callable[[str], None], name: str =
         if not waited:
             note("waiting for the end of another scheduled drill on this machine")
         waited = True
-        await clock.sleep(_POLL_S)
+        await clock.sleep(_TURN_POLL_S)
 
 
 def give_way_for_memory() -> None:

@@ -36,7 +36,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.protect.primary.commit_rules import listed_standbys, our_ack_is_required
 
 # Senders that start or take a backup confirm nothing. Without pg_monitor, the state is NULL.
-_QUERY: Final = """
+_STANDBYS_QUERY: Final = """
 SELECT current_setting('synchronous_standby_names'), ARRAY(SELECT lower(application_name) FROM pg_stat_replication
   WHERE coalesce(state, '') NOT IN ('startup', 'backup'))"""
 
@@ -54,7 +54,7 @@ async def is_required_standby(session: SourceSession, name: str) -> bool:
 
     PostgreSQL counts senders, not names: a second sender with any listed name confirms in the place of ``name``.
     """
-    names, senders = await session.row(_QUERY)
+    names, senders = await session.row(_STANDBYS_QUERY)
     connected = Counter(senders)
     return our_ack_is_required(names, name) and all(connected[each] <= 1 for each in listed_standbys(names))
 

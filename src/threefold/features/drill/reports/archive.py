@@ -39,7 +39,7 @@ def is_report(folder: Path) -> bool:
     return number_of(folder.name) is not None or any(os.path.lexists(folder / name) for name in FILE_NAMES)
 
 
-def entries(folder: Path) -> list[Path]:
+def folder_entries(folder: Path) -> list[Path]:
     """Sorted, without hidden ones; empty if the folder does not exist. Raises BadInput."""
     try:
         return sorted(each for each in folder.iterdir() if not each.name.startswith("."))
@@ -51,7 +51,7 @@ def entries(folder: Path) -> list[Path]:
 
 def report_folders(folder: Path) -> list[Path]:
     """Return the subfolders of ``folder`` that hold a drill report. Raises BadInput."""
-    return [each for each in entries(folder) if is_report(each)]
+    return [each for each in folder_entries(folder) if is_report(each)]
 
 
 def read_report(folder: Path) -> dict[str, bytes]:

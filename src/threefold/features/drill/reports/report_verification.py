@@ -9,7 +9,13 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.drill.reports import chain
-from threefold.features.drill.reports.archive import ReportArchive, entries, is_report, read_report, report_folders
+from threefold.features.drill.reports.archive import (
+    ReportArchive,
+    folder_entries,
+    is_report,
+    read_report,
+    report_folders,
+)
 from threefold.features.drill.reports.chain import Problem
 from threefold.features.drill.reports.report_summary import ReportSummary, number_of
 from threefold.features.drill.reports.signed_files import FILE_NAMES, Examined, PublicKey, examine
@@ -86,7 +92,7 @@ def select(path: Path, *, alone: bool = False) -> Selection:
     if is_report(folder) and (number_of(folder.name) or not inside):
         return Selection((folder,) if alone else (*_before(folder), folder), single=True)
     if not inside:
-        systems = [each for each in entries(folder) if each.is_dir() and report_folders(each)]
+        systems = [each for each in folder_entries(folder) if each.is_dir() and report_folders(each)]
         if len(systems) > 1:
             raise BadInput(f"{path} has the reports of {len(systems)} systems", hint=f"name one, such as {systems[0]}")
         inside = report_folders(systems[0]) if systems else []
@@ -123,7 +129,7 @@ def verify_files(
     for folder in selection.folders:
         if number_of(folder.name) is None and found.is_duplicate(folder.name):
             found.warnings.append(f"{folder.name} is a copy of another report here")
-        if others := [each.name for each in entries(folder) if each.name not in FILE_NAMES]:
+        if others := [each.name for each in folder_entries(folder) if each.name not in FILE_NAMES]:
             found.warnings.append(f"{folder.name} has files that the signature does not cover: {', '.join(others[:5])}")
     return found
 

@@ -15,7 +15,7 @@ Two conditions of the local process must not look like silence of the primary. T
 nothing for 20 s, although the primary may have answered all along. Silence is therefore measured in awake time, so that
 a pause of the monitor does not look like a failure of the primary.
 
-The failure detector calls `at` several times a second. A step of the clock counts as `MAX_STEP_S` at most.
+The failure detector calls `at` several times a second. A step of the clock counts as `MAX_AWAKE_STEP_S` at most.
 So a garbage collection, a suspended machine, a loop without processor time or a clock that jumps forward adds at most
 half a second of silence. A clock that goes back adds nothing. Awake time never runs faster than the clock: on a
 machine that runs this process only every two seconds, each timeout takes four times as long.
@@ -39,7 +39,7 @@ from threefold.features.failover.detection.phi_accrual import PhiAccrualDetector
 from threefold.features.failover.detection.site_observation import ANSWERS, MonitorView, Observation
 from threefold.storage.quorum.constants import QUORUM
 
-MAX_STEP_S: Final = 0.5
+MAX_AWAKE_STEP_S: Final = 0.5
 
 __all__ = ["FailoverTimeouts", "SiteDetector"]
 
@@ -68,7 +68,7 @@ class AwakeClock:
             self._last = now
         passed = now - self._last
         if passed > 0:
-            counted = min(passed, MAX_STEP_S)
+            counted = min(passed, MAX_AWAKE_STEP_S)
             self._awake += counted
             self.missed += passed - counted
         self._last = now

@@ -1,14 +1,83 @@
-"""The statements that give a table of the copy the columns of the source. No I/O.
+"""Alters the copy's tables and enums in place, to follow a migration of the source.
 
-They keep the values where they can. The values that a migration computed come with the comparison of the rows.
+Tables and columns are renamed. Their OIDs and numbers on the source tell a rename from a replacement.
+
+`column_changes` returns the statements that give a table of the copy the columns of the source. They keep the values
+where they can. The values that a migration computed come with the comparison of the rows.
+
+The labels of enums are added and renamed. schema_pass.py replaces an enum after any other change.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from threefold.features.managed_database import copy_state, table_catalog
+from threefold.features.managed_database.config import SourceConfig
+from threefold.features.managed_database.source_session import SourceSession
 from threefold.features.managed_database.table_catalog import CatalogColumn, CatalogTable
 from threefold.kernel.output.sql_text import identifier, literal
+
+
+def spare_name(number: int) -> str:
+    """Return the temporary name for an object that has to give up its own, until it is renamed or dropped."""
+    return f"threefold_replaced_{number}"
+
+
+async def rename_all(copy: SourceSession, config: SourceConfig, source_tables: list[CatalogTable]) -> None:
+    """Give the copy's tables and columns the names that they have on the source, in one transaction.
+
+    A table that the source has dropped gets a spare name if another table has taken its own.
+    """
+    by_oid = {each.oid: each for each in source_tables}
+    names = {each.name for each in source_tables}
+    local = {each.oid: each for each in await table_catalog.tables(copy, config)}
+    async with copy.transaction():
+        for table in await copy_state.tables(copy):
+            have, want = local.get(table.local_oid), by_oid.get(table.source_oid)
+            if have and want:
+                if have.name != want.name:
+                    await rename_table(copy, have.oid, want.schema, want.bare_name)
+                await _rename_columns(copy, have, want, table.columns)
+            elif have and have.name in names:
+                await rename_table(copy, have.oid, have.schema, spare_name(have.oid))
+
+
+async def rename_table(copy: SourceSession, oid: int, schema: str, name: str) -> bool:
+    """Give the copy's table with this OID a schema and a name, and return whether it had another name.
+
+    A table that has that name already gets a spare one.
+    """
+    target = f"{identifier(schema)}.{identifier(name)}"
+    holder = await copy.value(f"SELECT to_regclass({literal(target)})::oid")
+    if holder == oid:
+        return False
+    if holder is not None:
+        await copy.rows(f"ALTER TABLE {target} RENAME TO {spare_name(holder)}")
+    await copy.rows(f"CREATE SCHEMA IF NOT EXISTS {identifier(schema)}")
+    for change in (f"RENAME TO {spare_name(oid)}", f"SET SCHEMA {identifier(schema)}", f"RENAME TO {identifier(name)}"):
+        await copy.attempt(f"ALTER TABLE {await copy.value(f'SELECT {oid}::regclass::text')} {change}")
+    return True
+
+
+async def _rename_columns(
+    copy: SourceSession, have: CatalogTable, want: CatalogTable, source_numbers: dict[str, int]
+) -> None:
+    """Give the columns of the copy's table ``have`` their names in the source's table ``want``.
+
+    ``source_numbers`` maps the copy's column numbers to the source's. It takes two steps, because columns may have
+    exchanged their names.
+    """
+    names = {each.number: each.name for each in want.columns}
+    new = {each: names.get(source_numbers.get(str(each.number), 0)) for each in have.columns if not each.inherited}
+    moving = [each for each, name in new.items() if name != each.name and (name or each.name in new.values())]
+    # A generated column is dropped and added again to change the type of a column that it reads.
+    moving += [each for each, name in new.items() if each.generated and not name and each not in moving]
+    for column in moving:
+        await copy.attempt(f"ALTER TABLE {want.name} RENAME {identifier(column.name)} TO {spare_name(column.number)}")
+    for column in moving:
+        if name := new[column]:
+            await copy.attempt(f"ALTER TABLE {want.name} RENAME {spare_name(column.number)} TO {identifier(name)}")
 
 
 def add_column(table: str, name: str, type_name: str, missing: str | None, collation: str = "") -> str:
@@ -90,3 +159,39 @@ def _conversions(table: str, column: CatalogColumn) -> list[str]:
         f"{alter} DROP NOT NULL; {plain} USING NULL",
         f"DELETE FROM {table}; {plain} USING NULL",
     ]
+
+
+async def read_enums(session: SourceSession, config: SourceConfig) -> dict[str, list[str]]:
+    """Return the labels of each enum in the copied schemas, in their order, by the name of the type."""
+    return dict(
+        await session.rows(
+            "SELECT t.oid::regtype::text, array_agg(enumlabel::text ORDER BY enumsortorder) FROM pg_type t "
+            f"JOIN pg_enum ON enumtypid = t.oid WHERE typnamespace IN {config.schemas} GROUP BY t.oid"
+        )
+    )
+
+
+async def update_enums(copy: SourceSession, config: SourceConfig, wanted: dict[str, list[str]]) -> None:
+    """Add and rename labels of the copy's enums, so that they have the ``wanted`` ones where that suffices.
+
+    Call it outside a transaction: a new label can be used only after its commit.
+    """
+    for name, labels in (await read_enums(copy, config)).items():
+        for change in _changes(labels, wanted.get(name, labels)):
+            await copy.rows(f"ALTER TYPE {name} {change}")
+
+
+def _changes(have: list[str], want: list[str]) -> Iterator[str]:
+    """Yield the clauses of ALTER TYPE that turn one enum's labels ``have`` into ``want``.
+
+    It yields nothing unless labels were only added or only renamed.
+    """
+    if [each for each in want if each in have] == have:
+        for position, label in enumerate(want):
+            if label not in have:
+                place = f"AFTER {literal(want[position - 1])}" if position else f"BEFORE {literal(have[0])}"
+                yield f"ADD VALUE {literal(label)} {place}"
+    elif len(have) == len(want):
+        renamed = [(old, new) for old, new in zip(have, want, strict=True) if old != new]
+        if all(old not in want and new not in have for old, new in renamed):
+            yield from (f"RENAME VALUE {literal(old)} TO {literal(new)}" for old, new in renamed)

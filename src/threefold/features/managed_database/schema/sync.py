@@ -13,9 +13,10 @@ from typing import Final, NamedTuple
 
 from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.schema import enums, properties
+from threefold.features.managed_database.schema import columns as enums
+from threefold.features.managed_database.schema import properties
+from threefold.features.managed_database.schema.columns import rename_all
 from threefold.features.managed_database.schema.dump import dump_copy, dump_source
-from threefold.features.managed_database.schema.renames import rename_all
 from threefold.features.managed_database.schema.schema_pass import Equivalents, SchemaPass, SourceSchema
 from threefold.features.managed_database.source_session import SourceSession
 from threefold.features.managed_database.table_catalog import CatalogTable
@@ -59,7 +60,7 @@ class SchemaSync:
             [each for each in entries if each.kind != "EXTENSION" or each.tag not in omitted],
             tables,
             await properties.read(source, config, self.copy.info.dbname, [each.oid for each in unreadable]),
-            await enums.read(source, config),
+            await enums.read_enums(source, config),
             dict(await source.rows(_EXPRESSIONS)),
         )
         return schema if fingerprint == await table_catalog.fingerprint(source, config) else None
@@ -70,7 +71,7 @@ class SchemaSync:
         ``copied`` has the source's OIDs of the tables whose rows belong in the copy. If `_MAX_PASSES` do not suffice, a
         statement of the last pass counts as failing.
         """
-        await enums.update(self.copy, self.config, schema.enums)
+        await enums.update_enums(self.copy, self.config, schema.enums)
         await rename_all(self.copy, self.config, schema.tables)
         applied: list[str] = []
         for _ in range(_MAX_PASSES):

@@ -36,7 +36,7 @@ from threefold.storage.quorum.slot_view import Keep, Scope, read_slots
 from threefold.storage.stores.store import ObjectStore
 
 _PRIMARY_TIMEOUT_S: Final = 2.0
-_QUERY: Final = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8 AS flushed"
+_PRIMARY_END_QUERY: Final = "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8 AS flushed"
 
 _TIMEOUT_S: Final = 20.0
 _ONE_STORE_TIMEOUT_S: Final = 2.0
@@ -81,7 +81,7 @@ class PrimaryEnd:
             async with read_only_session(
                 dsn, application_name="threefold records", timeout_s=_PRIMARY_TIMEOUT_S
             ) as link:
-                (row,) = await link.rows(_QUERY)
+                (row,) = await link.rows(_PRIMARY_END_QUERY)
             self._epoch, self._dsn = epoch, dsn
             return int(row["flushed"])
         return None

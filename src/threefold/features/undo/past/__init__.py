@@ -7,5 +7,5 @@ it from using indexes that are wrong on this machine.
 
 Each question has its reader. transaction_images.py reads the rows of a transaction for an undo, and
 transaction_images.py those of chosen records for a restore. search.py finds rows by their words, with search.py.
-row_history.py follows one row through the log, with row_history.py and key_filter.py.
+row_history.py follows one row through the log, with row_history.py and row_history.py.
 """
